@@ -87,7 +87,15 @@ ROUTER_PATHS = (
 PEER_SOCKET = "nexus-peer.socket"
 PEER_UNIT = "nexus-peer@.service"
 STANDBY_SOCKET = "nexus-standby-receiver.socket"
-STANDBY_UNITS = (STANDBY_SOCKET, "nexus-standby-receiver.service", "nexus-standby@.service", "nexus-standby-lease@.service")
+BARRIER_SOCKET = "nexus-standby-barrier.socket"
+STANDBY_UNITS = (
+    BARRIER_SOCKET,
+    "nexus-standby-barrier.service",
+    STANDBY_SOCKET,
+    "nexus-standby-receiver.service",
+    "nexus-standby@.service",
+    "nexus-standby-lease@.service",
+)
 PEER_PATHS = (IMAGES_SCRIPT, SYSTEMD_DIRECTORY + PEER_SOCKET, SYSTEMD_DIRECTORY + PEER_UNIT)
 
 # Agents
@@ -205,6 +213,7 @@ MANAGED_SERVICE_UNITS = (
     DNS_UNIT,
     PEER_SOCKET,
     STANDBY_SOCKET,
+    BARRIER_SOCKET,
     *AGENT_UNITS,
     DELIVERY_UNIT,
     METRICS_UNIT,

@@ -16,6 +16,7 @@
 - `staging`: download and clean up for a restore or a restore drill (`backups.staging`).
 - `standby`, `receive-standby`: change an application's standby volumes, and receive their copy (`standby.main`,
   `standby.receiver`). `standby-agent` and `standby-lease` start their agents, with `SETTINGS.json APP`.
+- `standby-barrier`: confirm that writes to standby volumes are safe (`standby.barrier_server`).
 - `alert-sender`: make an outbound network call for the alerts agent (`alerts.sender`).
 """
 
@@ -137,6 +138,10 @@ def main(argv: list[str]) -> int:
         from .standby import receiver
 
         return receiver.main()
+    if argv == ["standby-barrier"]:
+        from .standby import barrier_server
+
+        return barrier_server.main()
     is_standby_agent = len(argv) == 3 and argv[0] in ("standby-agent", "standby-lease")
     if not is_standby_agent and (len(argv) != 2 or argv[0] not in AGENTS):
         print(USAGE, file=sys.stderr)

@@ -104,8 +104,7 @@ def agents_manifest(
         }
         if agent == "balancer":
             settings |= _optional_balancer_settings(cluster, other_balancers)
-        subnet = f"{address.mesh.rpartition('.')[0]}.0/24"
-        view = AgentUnitView(cluster.name, (subnet if agent == "worker" else cluster.network,))
+        view = AgentUnitView(cluster.name, (cluster.network,))
         agent_files = (
             text_file(f"/etc/nexus/{agent}.json", json.dumps(settings, indent=1) + "\n"),
             text_file(token_path, secrets.tokens[f"{agent}/{host.name}"].secret + "\n", "0600", *_TOKEN_OWNERS[agent]),

@@ -17,7 +17,7 @@ from functools import lru_cache
 
 from nexus_agents.protocol.delivery import FILE_PORT, PEER_PORT
 from nexus_agents.protocol.spec import PortProtocol
-from nexus_agents.protocol.standby import STANDBY_PORT
+from nexus_agents.protocol.standby import BARRIER_PORT, STANDBY_PORT
 
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
@@ -158,7 +158,7 @@ def firewall_view(
 def _agent_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
     peers = (PEER_PORT,) if cluster.has_mesh and router_units(host) else ()
     files = (FILE_PORT,) if file_service_units(host, cluster.has_mesh) else ()
-    standby = (STANDBY_PORT,) if cluster.has_mesh and host.has_role("worker") else ()
+    standby = (STANDBY_PORT, BARRIER_PORT) if cluster.has_mesh and host.has_role("worker") else ()
     return (*backup_ports(cluster, host), *peers, *files, *standby)
 
 

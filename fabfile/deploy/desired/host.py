@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from nexus_agents.protocol.delivery import PEER_PORT
 from nexus_agents.protocol.peers import IMAGES_SCRIPT
-from nexus_agents.protocol.standby import LEASE_SCRIPT, STANDBY_PORT
+from nexus_agents.protocol.standby import BARRIER_PORT, LEASE_SCRIPT, STANDBY_PORT
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...artifacts.model import AgentProgram, Artifact, Program
@@ -22,6 +22,7 @@ from ...facts.identity import derive_node_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.model import UnmanagedChain
 from ...facts.paths import (
+    BARRIER_SOCKET,
     CADDY_BINARY,
     CADDYFILE,
     FIREWALL_CHECK_TIMER,
@@ -254,13 +255,13 @@ def peer_manifest(cluster: Cluster, address: str) -> Manifest:
 
 def standby_manifest(cluster: Cluster, address: str) -> Manifest:
     """Return the units for standby volumes. No process runs until an application's deploy uses them on this host."""
-    view = PeerView(cluster.name, cluster.network, address, STANDBY_PORT)
-    files = {
-        unit: text_file(SYSTEMD_DIRECTORY + unit, render_template(f"systemd/{unit}.j2", view)) for unit in STANDBY_UNITS
-    }
+    ports, files = {STANDBY_SOCKET: STANDBY_PORT, BARRIER_SOCKET: BARRIER_PORT}, {}
+    for unit in STANDBY_UNITS:
+        view = PeerView(cluster.name, cluster.network, address, ports.get(unit, 0))
+        files[unit] = text_file(SYSTEMD_DIRECTORY + unit, render_template(f"systemd/{unit}.j2", view))
     script = text_file(LEASE_SCRIPT, load_shell_script("standby-lease"), "0755")
-    socket = Unit(STANDBY_SOCKET, compute_stamp((files[STANDBY_SOCKET].sha256,)))
-    return Manifest(files=(script, *files.values()), units=(socket,))
+    sockets = tuple(Unit(name, compute_stamp((files[name].sha256,))) for name in ports)
+    return Manifest(files=(script, *files.values()), units=sockets)
 
 
 def firewall_check_manifest(cluster: Cluster) -> Manifest:

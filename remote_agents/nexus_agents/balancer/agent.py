@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -31,10 +32,11 @@ from .publisher import BalancerInput, Publisher
 from .route_versions import RouteHistory, can_serve, record_routes, serving_route
 from .traffic import ResponseWindow, TrafficCounter
 from .upstream_dns import DOWN_DIRECTORY, RUNTIME_DIR, watch_dns_server
-from .upstreams import Instance, candidate_endpoints, instance_at, upstream_groups
+from .upstreams import Instance, barrier_addresses, candidate_endpoints, instance_at, upstream_groups
 
 POLL_INTERVAL = 1.0  # seconds; bounds the time to detect that Caddy has lost its configuration
 REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a change was missed
+_NO_BARRIER = "127.0.0.1"  # barriers listen only on mesh addresses
 
 
 class NoRoutesError(Exception):
@@ -56,8 +58,21 @@ def build_input(table: RouteTable, network: NetworkState, history: RouteHistory 
             preferred[group] = frozenset(instance_at(e, port) for e, passes in endpoints if passes and e.host in hosts)
     assigned = frozenset(name for name, entry in network.table.services.items() if entry.endpoints)
     return BalancerInput(
-        routes, instances, table.rejected, network.table.version, assigned, ports=ports, checks=checks, preferred=preferred
+        routes,
+        instances,
+        table.rejected,
+        network.table.version,
+        assigned,
+        ports=ports,
+        checks=checks,
+        preferred=preferred,
+        barriers=barrier_addresses(network.table),
     )
+
+
+def _without_suspensions(outdated: BalancerInput) -> BalancerInput:
+    """Return the input with an address that refuses every question for each suspended barrier, whose host may be back."""
+    return replace(outdated, barriers={app: address or _NO_BARRIER for app, address in outdated.barriers.items()})
 
 
 class LastGoodInput:
@@ -159,12 +174,13 @@ class BalancerAgent:
             self._input = self._read_input()
         except (ConsulError, NoRoutesError) as error:
             self._fetch_at = at  # retry on the next tick
+            self._input = self._input and _without_suspensions(self._input)
             text = str(error) if isinstance(error, NoRoutesError) else f"request failed: {error}"
             if type(error).__name__ != self._last_error:
                 log(f"Consul: {text}; Caddy keeps its current configuration")
             self._last_error = type(error).__name__
             return
-        self._fetch_at = at + REFRESH_INTERVAL
+        self._fetch_at = at + (REFRESH_INTERVAL if all(self._input.barriers.values()) else POLL_INTERVAL)
         if self._last_error:
             log("Consul is available again")
         self._last_error = None

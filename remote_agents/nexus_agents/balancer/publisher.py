@@ -27,7 +27,7 @@ from .listener_handover import prefer_next_listener, with_shutdown_delay
 from .routes import decoding_errors
 from .static_files import VERSIONS_DIR, StaticFiles
 from .upstream_dns import RUNTIME_DIR, UpstreamRecords
-from .upstreams import MAX_GAP, Instance, Upstreams, next_upstreams, upstream_groups
+from .upstreams import MAX_GAP, Instance, Upstreams, barrier_upstreams, next_upstreams, upstream_groups
 
 COMPARE_INTERVAL = 60.0  # seconds between full comparisons of Caddy's configuration; in between, only its ID is checked
 REJECTION_BACKOFF = 10.0  # seconds until a rejected configuration is retried, if no service caused the rejection
@@ -99,6 +99,7 @@ class BalancerInput:
         ports: For each group, those of all its endpoints.
         checks: The HTTP check of each instance that has one.
         preferred: For each group with `near`, its passing instances on the database's host. Not saved: leaders change.
+        barriers: See `barrier_addresses`.
     """
 
     routes: Sequence[Route]
@@ -110,6 +111,7 @@ class BalancerInput:
     ports: Mapping[str, Sequence[int]] = field(default_factory=dict)
     checks: Mapping[Instance, Check] = field(default_factory=dict)
     preferred: Mapping[str, frozenset[Instance]] = field(default_factory=dict)
+    barriers: Mapping[str, str] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields that `from_json` needs. "upstreams" is {group: [[IP address, port]]}, for passing instances."""
@@ -121,6 +123,7 @@ class BalancerInput:
             "upstreams": passing,
             "ports": self.ports,
             "checks": [[*instance, to_data(check)] for instance, check in self.checks.items()],
+            "barriers": self.barriers,
         }
 
     @classmethod
@@ -140,6 +143,7 @@ class BalancerInput:
             held=frozenset(map(str, value.get("held", ()))),
             ports={str(group): [*map(int, ports)] for group, ports in value.get("ports", {}).items()},
             checks={(str(host), int(port)): from_data(Check, check) for host, port, check in value.get("checks", ())},
+            barriers={str(app): str(address) for app, address in value.get("barriers", {}).items()},
         )
 
 
@@ -147,8 +151,9 @@ class Publisher:
     """The owner of Caddy's running configuration.
 
     Args:
-        settings: The settings of `build_config`, except "certificates" and "ports". Optional: "certificate_directory" (of
-            custom certificates), "static_brought" (the directory of static file versions) and "check_instances".
+        settings: The settings of `build_config`, except "certificates", "ports" and "barriers". Optional:
+            "certificate_directory" (of custom certificates), "static_brought" (the directory of static file versions)
+            and "check_instances".
     """
 
     def __init__(self, caddy: CaddyAdmin, settings: Mapping[str, Any]) -> None:
@@ -160,12 +165,14 @@ class Publisher:
         self._config_id, self._config = "", b""  # the last configuration that Caddy accepted
         self._compared_at = float("-inf")
         self._upstreams: dict[str, Upstreams] = {}  # by group
+        self._barriers: Mapping[str, str] = {}
+        self._known_barriers: Mapping[str, str] = {}  # includes those that have ended
         self._records = UpstreamRecords(Path(settings.get("runtime") or RUNTIME_DIR), settings.get("bind") or "127.0.0.1")
         self._checks = InstanceChecks(self._records.withdraw)
         self._loaded: tuple[Sequence[Route], Mapping[str, Upstreams]] = ([], {})  # what the running configuration serves
         self._outdated_since = float("inf")  # of the running configuration
         self._held_at = float("-inf")  # when requests last waited for an instance that was expected soon
-        self._built_from: tuple[Sequence[Route], Mapping[str, Any]] | None = None  # routes, and certificates and ports
+        self._built_from: tuple[Sequence[Route], Mapping[str, Any]] | None = None  # routes, and the variable settings
         self._built = ("", b"")
         self._rejected: dict[str, list[Route]] = {}  # service -> its routes
         self._backoff = ("", 0.0)  # the ID of a rejected configuration, and the earliest time to retry it
@@ -208,6 +215,7 @@ class Publisher:
 
     def _update_upstreams(self, desired: BalancerInput, routes: Sequence[Route], now: float) -> None:
         before, self._upstreams = self._upstreams, {}
+        self._barriers, self._known_barriers = desired.barriers, {**self._known_barriers, **desired.barriers}
         for group, (service, route) in upstream_groups(routes).items():
             last = before.get(group) or Upstreams(empty_since=now if group in desired.held else None)
             is_expected = service in desired.assigned or group in desired.held
@@ -230,7 +238,7 @@ class Publisher:
     def _apply(self, routes: Sequence[Route], now: float) -> bool:
         """Write the records, load the configuration if necessary, and return whether Caddy runs it. Raises OSError."""
         config_id, config = self._build(routes)
-        previous, upstreams = self._records.groups, self._upstreams
+        previous, upstreams = self._records.groups, self._upstreams | barrier_upstreams(self._known_barriers, self._barriers)
         if config_id == self._config_id:
             self._records.write(upstreams)
             is_loaded = self._configure(routes, config_id, config, now)
@@ -244,7 +252,7 @@ class Publisher:
             is_loaded = self._configure(routes, config_id, config, now)
             self._records.write(upstreams if is_loaded else {**previous, **upstreams})
         if is_loaded:
-            self._loaded, self._outdated_since = (routes, upstreams), float("inf")
+            self._loaded, self._outdated_since = (routes, self._upstreams), float("inf")
         return is_loaded
 
     def _should_postpone(self, routes: Sequence[Route], now: float) -> bool:
@@ -264,7 +272,8 @@ class Publisher:
     def _build(self, routes: Sequence[Route]) -> tuple[str, bytes]:
         """Return the configuration's ID and bytes. It is too large to build on every tick."""
         ports = {group: upstreams.ports for group, upstreams in self._upstreams.items()}
-        variable = {"certificates": self._custom_certificates(routes), "ports": ports}
+        barriers = {route.app for route in routes} & self._barriers.keys()
+        variable = {"certificates": self._custom_certificates(routes), "ports": ports, "barriers": barriers}
         if (routes, variable) != self._built_from:
             built = build_config(routes, {**self._settings, **variable})
             self._built = with_id(with_shutdown_delay(built) if self._settings.get("handover") else built)

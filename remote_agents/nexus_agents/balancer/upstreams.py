@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from ..common.network_state import NetworkState
-from ..protocol.network import Endpoint, serving_endpoints
+from ..protocol.network import Endpoint, NetworkTable, serving_endpoints
 from ..protocol.routes import Route, Scheme
+from ..protocol.standby import APP_NAME, BARRIER_PORT
 from .routes import format_ip_address
 
 Instance = tuple[str, int]  # IP address, port
@@ -57,6 +58,33 @@ def upstream_group(service: str, port: int | None = None, scheme: Scheme = Schem
 def preferred_group(group: str) -> str:
     """Return the name of a group's preferred upstreams, which are all of them while it has no healthy preferred one."""
     return f"{group}:near"
+
+
+def barrier_group(app: str) -> str:
+    """Return the group whose upstream is the application's write barrier. It is down while the barrier is suspended."""
+    return f"{app}@barrier"
+
+
+def retired_barrier_group(app: str) -> str:
+    """Return a group that is down once the application has no barrier, for the requests of an earlier configuration."""
+    return f"{app}@retired"
+
+
+def barrier_addresses(table: NetworkTable) -> dict[str, str]:
+    """Return the address of each barrier that holds responses, by application. That of a suspended barrier is empty."""
+    return {
+        app: "" if barrier.is_suspended or barrier.host not in table.hosts else table.hosts[barrier.host].address
+        for app, barrier in table.barriers.items()
+        if barrier.holds_responses and APP_NAME.fullmatch(app)
+    }
+
+
+def barrier_upstreams(last: Mapping[str, str], current: Mapping[str, str]) -> dict[str, Upstreams]:
+    """Return the groups of the `current` barriers, and of those that have ended. Both are like `barrier_addresses`."""
+    groups = {retired_barrier_group(app): Upstreams() for app in last.keys() - current.keys()}
+    for app, address in {**last, **current}.items():
+        groups[barrier_group(app)] = Upstreams(instances=((address, BARRIER_PORT),) if address else ())
+    return groups
 
 
 def upstream_groups(routes: Iterable[Route]) -> dict[str, tuple[str, Route | None]]:

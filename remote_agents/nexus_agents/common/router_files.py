@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 SCRIPT = "/usr/local/lib/nexus/instance-network.sh"
+STATE_FILE = "/var/lib/nexus-router/network.json"  # the last `NetworkState` that the router has applied
 ROUTER_DIR = "/run/nexus-router"
 RESOLV_CONF = f"{ROUTER_DIR}/resolv.conf"  # for instances; exists once the router has loaded its rules
 # A directory for each named application. On the host network, the source address does not identify the application, so these

@@ -1,9 +1,10 @@
-"""The TCP server of the key service, the file service, the backup server and the standby's receiver."""
+"""The TCP server of the key service, the file service, the backup server and the servers of standby volumes."""
 
 from __future__ import annotations
 
 import socket
 from collections import Counter
+from collections.abc import Callable
 from socketserver import BaseRequestHandler, BaseServer, ThreadingTCPServer
 from typing import Any
 
@@ -19,7 +20,9 @@ class LimitedServer(ThreadingTCPServer):
     allow_reuse_address = True
     daemon_threads = True
 
-    def __init__(self, address: tuple[str, int] | socket.socket, handler: type[BaseRequestHandler], limit: int) -> None:
+    def __init__(
+        self, address: tuple[str, int] | socket.socket, handler: Callable[..., BaseRequestHandler], limit: int
+    ) -> None:
         self._clients: dict[object, str] = {}  # open socket -> its client's address
         self._lock, self._limit = Lock(), limit
         if isinstance(address, socket.socket):

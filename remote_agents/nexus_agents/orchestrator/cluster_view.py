@@ -241,6 +241,10 @@ class ClusterView:
         """Return the hosts whose last report came from agents that do not enforce the leases of standby volumes."""
         return frozenset(host for host, report in self._raw_reports().items() if not report.enforces_leases)
 
+    def hosts_with_barrier(self) -> frozenset[str]:
+        """Return the hosts whose last report came from agents that can confirm writes to standby volumes."""
+        return frozenset(host for host, report in self._raw_reports().items() if report.has_barrier)
+
     def desired_hosts(self) -> DesiredHosts | None:
         """Return the operator's list of hosts, or None if it is unpublished or invalid."""
         return self._decode(_read_hosts, self._values.get("inventory"))

@@ -11,7 +11,16 @@ from dataclasses import dataclass, field, replace
 from ..protocol import keys
 from ..protocol.applications import short_name
 from ..protocol.assignments import AssignmentVersion
-from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, HttpSettings, NetworkTable, ServiceEntry, TableVersion
+from ..protocol.network import (
+    AddressLedger,
+    Barrier,
+    DesiredHosts,
+    Endpoint,
+    HttpSettings,
+    NetworkTable,
+    ServiceEntry,
+    TableVersion,
+)
 from ..protocol.reports import InstanceReport
 from ..protocol.spec import CheckKind, DesiredServices, NetworkMode, PortMapping, ServiceSpec
 from .addresses import AddressPool, listed_addresses
@@ -32,6 +41,7 @@ class NetworkInputs:
     stored_versions: Mapping[str, AssignmentVersion] = field(default_factory=dict)  # of the assignments; set by the store
     fenced: frozenset[tuple[str, str]] = frozenset()  # (host, service); see `volume_store.fenced_services`
     offline_hosts: tuple[str, ...] = ()
+    barriers: Mapping[str, Barrier] = field(default_factory=dict)
 
 
 class NetworkPlanner:
@@ -56,7 +66,11 @@ class NetworkPlanner:
         """Return the table and the ledger for these assignments, or None if the stored ones are still correct."""
         services = self.services(assignments)
         table = NetworkTable(
-            version=self._version, hosts=self.inputs.hosts.hosts, services=services, offline_hosts=self.inputs.offline_hosts
+            version=self._version,
+            hosts=self.inputs.hosts.hosts,
+            services=services,
+            offline_hosts=self.inputs.offline_hosts,
+            barriers=self.inputs.barriers,
         )
         if self._intact_table and replace(self._intact_table, version=self._version) == table:
             return None

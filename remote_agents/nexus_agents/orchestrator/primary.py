@@ -54,7 +54,7 @@ from .rollouts.store import RolloutStore
 from .rollouts.tracker import Instances, RolloutInputs, RolloutTracker, assigned_instances
 from .rollouts.versions import network_specs, reverted_specs, route_check_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
-from .volume_failover import FailoverInputs, plan_failovers, reserving_standbys
+from .volume_failover import FailoverInputs, list_barriers, plan_failovers, reserving_standbys
 from .volume_holds import release_abandoned_holds
 from .volume_store import (
     backfill_operations,
@@ -199,6 +199,7 @@ class PrimaryLoop:
             reported_versions=reported_versions,
             fenced=fenced,
             offline_hosts=offline,
+            barriers=list_barriers(self._view.standby_values(), self._view.hosts_with_barrier(), offline),
         )
         if table := self._network.table:
             self.catalog = catalog_entries(table, reports, workers)
@@ -233,6 +234,7 @@ class PrimaryLoop:
             unreserved_apps=self._unreserved_apps(specs, workers),
             lacking=self.artifact_waits.lacking,
             hosts_without_leases=self._view.hosts_without_leases(),
+            barriers=self._network.table.barriers if self._network.table else {},
             is_paused=is_paused,
             now=wall_time(),
         )

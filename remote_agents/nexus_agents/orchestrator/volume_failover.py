@@ -12,7 +12,7 @@ from ..protocol import keys, volumes
 from ..protocol.codec import to_data
 from ..protocol.failover import FailoverState, LeaseReport, may_promote, next_state
 from ..protocol.leadership import Event, EventKind
-from ..protocol.network import ClusterHost
+from ..protocol.network import Barrier, ClusterHost
 from ..protocol.spec import ServiceSpec
 from ..protocol.standby import StandbyRecord, Takeover
 from ..protocol.takeover import Obstacle, TakeoverFacts, find_obstacle
@@ -47,6 +47,7 @@ class FailoverInputs:
     unreserved_apps: frozenset[str] = frozenset()
     lacking: Mapping[tuple[str, str], bool] = field(default_factory=dict)
     hosts_without_leases: frozenset[str] = frozenset()
+    barriers: Mapping[str, Barrier] = field(default_factory=dict)  # in the stored network table
     is_paused: bool
     now: float
 
@@ -77,6 +78,31 @@ def reserving_standbys(records: Mapping[str, StandbyRecord], values: KvSnapshot)
     states = {app: values.get(FailoverState, keys.failover_key(app)) or FailoverState() for app in records}
     lost = {app for app, s in states.items() if s.generation == records[app].generation and s.obstacle and not s.in_sync}
     return {app: record for app, record in records.items() if app not in lost}
+
+
+def list_barriers(values: KvSnapshot, answering: Collection[str], offline: Collection[str]) -> dict[str, Barrier]:
+    """Return the barriers for the network table.
+
+    Args:
+        answering: The hosts whose agents have a barrier.
+        offline: The hosts to which that table sends no traffic.
+    """
+    return {
+        app: Barrier(
+            host=record.active,
+            holds_responses=not record.is_async,
+            is_suspended=record.active in offline and not _is_takeover_expected(app, record, values),
+        )
+        for app, record in values.below(StandbyRecord, keys.STANDBY_RECORDS).items()
+        if record.volumes and record.active in answering
+    }
+
+
+def _is_takeover_expected(app: str, record: StandbyRecord, values: KvSnapshot) -> bool:
+    state = values.get(FailoverState, keys.failover_key(app)) or FailoverState()
+    answer = values.get(LeaseReport, keys.lease_report_key(record.standby, app))
+    is_refused = answer and answer.obstacle and (answer.generation, answer.round) == (state.generation, state.round)
+    return bool(record.standby and state.generation == record.generation and state.promoting and not is_refused)
 
 
 def _generation(record: StandbyRecord, state: FailoverState, request: LeaseReport | None) -> int:
@@ -119,7 +145,8 @@ def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: Fai
 
     Fencing is needed because that host's clock may have been stopped.
     """
-    takeover = Takeover(host=record.active, equal_at=answer.equal_at, at=inputs.now, was_protected=not record.is_async)
+    was_protected = app in inputs.barriers and inputs.barriers[app].holds_responses
+    takeover = Takeover(host=record.active, equal_at=answer.equal_at, at=inputs.now, was_protected=was_protected)
     promoted = replace(
         record,
         generation=record.generation + 1,

@@ -26,6 +26,9 @@ MARGIN = 5.0  # from the end of a lease to the takeover, for stopping the writer
 REBOOT_WAIT = 300.0
 BIND_LAG = 15.0  # the active host binds itself only if the copy's lag is at most this
 MAX_LAG = 60.0  # a copy with a greater lag is not promoted
+MAX_WAIT = 5.0  # after a write has waited this long for the standby, the active host asks to run alone
+SLOW_CYCLE = 2.0  # a write can wait for two cycles, so longer ones would soon suspend the failover again
+CALM_TIME = 30.0  # without a slow cycle, before the active host binds itself again
 _COUNTER = wire(clean=within(0, 2**53))
 _TEXT = wire(omit=True, lenient=True, clean=short_text)
 
@@ -114,6 +117,8 @@ class ActiveLease:
     confirmed_at: float = -math.inf
     can_be_released: bool = False  # the host has read a decision for this generation, so the primary knows the generation
     is_blocked: bool = False  # that decision says that no takeover is possible
+    is_slow: bool = False  # see `is_copy_slow`
+    bound_at: float = -math.inf  # until then, the barrier may have confirmed writes that the standby lacks
 
     @classmethod
     def resume(cls, stored: Promise, generation: int, deadline: float = 0) -> ActiveLease:
@@ -134,7 +139,7 @@ class ActiveLease:
             return self
         if self.promise.is_bound:
             return replace(self, deadline=sent_at + request.duration, confirmed_at=sent_at)
-        if request.lag > BIND_LAG or self.is_blocked or not self.can_be_released:
+        if request.lag > BIND_LAG or self.is_blocked or self.is_slow or not self.can_be_released:
             return self
         # The next confirmation sets the deadline, so that a slow disk cannot use up the first lease.
         return replace(self, promise=replace(self.promise, round=request.round, is_bound=True), confirmed_at=sent_at)
@@ -148,9 +153,13 @@ class ActiveLease:
         return replace(lease, can_be_released=is_current and state.round <= promise.round)
 
     def report(self, now: float, lag: float) -> LeaseReport | None:
-        """Return the report for the primary, or None if the host has just bound itself and awaits its first deadline."""
-        wants_sync = self.promise.is_bound and now - self.confirmed_at < SILENCE and lag <= MAX_LAG and not self.is_blocked
-        if wants_sync and self.deadline == math.inf:
+        """Return the report for the primary.
+
+        Returns None if the host has just bound itself, and awaits its first deadline and a copy from after `bound_at`.
+        """
+        is_current = now - self.confirmed_at < SILENCE and lag <= MAX_LAG
+        wants_sync = self.promise.is_bound and is_current and not (self.is_blocked or self.is_slow)
+        if wants_sync and (self.deadline == math.inf or now - lag < self.bound_at):
             return None
         return LeaseReport(
             generation=self.promise.generation,
@@ -158,6 +167,16 @@ class ActiveLease:
             wants_sync=wants_sync,
             is_expired=now >= self.deadline,
         )
+
+
+def is_copy_slow(now: float, slow_at: float, slow_cycle_at: float) -> bool:
+    """Return whether the active host should run alone, so that writes need not wait for the standby.
+
+    Args:
+        slow_at: When a write had last waited for MAX_WAIT, or 0 if none has since the copy was last fast enough.
+        slow_cycle_at: When a cycle had last been running for SLOW_CYCLE.
+    """
+    return bool(slow_at) and now - max(slow_at, slow_cycle_at) < CALM_TIME
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -139,6 +139,7 @@ class WorkerReport:
     """The state of one worker, which writes it to `keys.report_key`. `services` is keyed by instance name.
 
     `enforces_leases` is false in the reports of Nexus Ops 0.6, which writes to standby volumes without a lease.
+    `has_barrier` is false in those of 0.7, which cannot confirm writes.
     """
 
     epoch: int = field(default=0, metadata=LENIENT)  # of the latest assignment that it has seen
@@ -149,6 +150,7 @@ class WorkerReport:
         default_factory=dict, metadata=wire(omit=True, lenient=True, skip_invalid=True)
     )
     enforces_leases: bool = field(default=False, metadata=wire(omit=True, lenient=True))
+    has_barrier: bool = field(default=False, metadata=wire(omit=True, lenient=True))
 
 
 def stale_hosts(reports: Mapping[str, WorkerReport], marked: Mapping[str, float]) -> set[str]:

@@ -27,11 +27,25 @@ from ..protocol.network import (
     serving_endpoints,
 )
 from ..protocol.spec import PortMapping, PortProtocol
-from ..protocol.standby import STANDBY_PORT
+from ..protocol.standby import BARRIER_PORT, STANDBY_PORT
 
 # Consul's RPC and gossip, the mesh, metrics, and dnsmasq. Consul's HTTP API is a Unix socket, and its DNS is on loopback.
 # 870 to 872 are the ports of protocol/backups.py.
-CLUSTER_PORTS = (870, 871, 872, PEER_PORT, FILE_PORT, STANDBY_PORT, 8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
+CLUSTER_PORTS = (
+    870,
+    871,
+    872,
+    PEER_PORT,
+    FILE_PORT,
+    STANDBY_PORT,
+    BARRIER_PORT,
+    8300,
+    8301,
+    8302,
+    8303,
+    DNS_PORT,
+    INTERNAL_DNS_PORT,
+)
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
 _APP = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")  # a DNS label, and a directory's name
 _FIRST_APP_RESOLVER = 56  # the last octet of its address

@@ -19,6 +19,7 @@ from ..protocol import keys
 from ..protocol.codec import to_data, try_from_data
 from ..protocol.standby import BEHIND_AFTER, CYCLE, REPORT_INTERVAL, Role, StandbyRecord, StandbyReport
 from . import btrfs, contents, scrub, sizing
+from .cycles import CycleRequests
 from .image import Image
 from .roles import apply_record
 from .salvage.reporter import SalvageReporter
@@ -55,11 +56,12 @@ class StandbyAgent:
             self._image.mount()
             contents.finish_commits(self._image)
         on_wake_signal(self._wake)
-        self._sender = Sender(self._image)
+        requests = CycleRequests(self._image, self._on_request)
+        self._sender = Sender(self._image, on_current=requests.wake_all)
         notify("READY=1")
         Watch(self._consul, f"/v1/kv/{keys.standby_key(self._image.app)}", self._on_record).start()
         loops = (self._copy_forever, self._maintain_forever, self._report_forever, self._shrink_forever, self._scrub_forever)
-        for loop in loops:
+        for loop in (requests.listen_forever, *loops):
             Thread(target=loop, daemon=True).start()
         Thread(target=lambda: self._salvage.run(self._attempt), daemon=True).start()
         free, checked_at = -1, 0.0
@@ -78,6 +80,12 @@ class StandbyAgent:
         self._copy_due.set()
         self._maintenance_due.set()
         self._salvage.due.set()
+
+    def _on_request(self, after: float) -> None:
+        """Start a cycle, unless one that has started is recent enough, or the sender is backing off after a failure."""
+        status = self._sender.status
+        if after > max(status.started_at, status.equal_since_boot) and not status.problem:
+            self._copy_due.set()
 
     def _on_record(self, entries: Any) -> None:
         self._desired = try_from_data(StandbyRecord, decode_entry(entries[0])) if entries else None

@@ -1,11 +1,16 @@
-"""Run the programs of btrfs-progs and util-linux. Every function raises OSError with the program's message."""
+"""Operate on btrfs. Every function raises OSError.
+
+A write waits for a cycle of the sender, so the steps of a cycle are ioctls. The others run btrfs-progs and util-linux.
+"""
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import re
 import stat
+import struct
 import subprocess
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,11 +23,18 @@ _SYSFS = Path("/sys/fs/btrfs")
 _SCRUB_RATE = 50 << 20  # bytes per second
 _SCRUB_FOUND_DAMAGE = 3  # an exit code; see btrfs-scrub(8)
 _SUBVOLUME_INODE = 256  # of the root directory of every subvolume; see btrfs-subvolume(8)
+# BTRFS_IOC_SYNC, SNAP_CREATE_V2, SNAP_DESTROY, GET_SUBVOL_INFO, GET_SUBVOL_ROOTREF and SUBVOL_GETFLAGS, from linux/btrfs.h
+_SYNC, _SNAPSHOT, _DESTROY = 0x9408, 0x50009417, 0x5000940F
+_GET_INFO, _GET_CHILDREN, _GET_FLAGS = 0x81F8943C, 0xD000943D, 0x80089419
+_SNAPSHOT_ARGUMENTS, _DESTROY_ARGUMENTS = struct.Struct("=q8xQ32x4040s"), struct.Struct("=8x4088s")  # fd, flags; name
+_INFO = struct.Struct("=280xQ40x16s8xQ144x")  # generation, received_uuid, otransid
+_CHILDREN = struct.Struct("=4088xB7x")  # num_items
+_READ_ONLY = 2  # BTRFS_SUBVOL_RDONLY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subvolume:
-    """The output of `btrfs subvolume show`. `generation` and `created_in` are btrfs transaction numbers."""
+    """The state of a subvolume. `generation` and `created_in` are btrfs transaction numbers."""
 
     generation: int
     created_in: int
@@ -64,28 +76,44 @@ def is_subvolume(path: Path) -> bool:
     return stat.S_ISDIR(info.st_mode) and info.st_ino == _SUBVOLUME_INODE
 
 
-def show(path: Path) -> Subvolume:
-    """Return the state of a subvolume."""
-    fields = dict(re.findall(r"^\t([A-Za-z ]+): *\t+(.*)$", run("btrfs", "subvolume", "show", path), re.M))
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None, use_errno=True)
+
+
+def _ioctl(directory: Path, request: int, argument: bytes = b"") -> bytes:
+    """Send a request to the directory's file system, and return the argument as the kernel has left it."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        return Subvolume(
-            generation=int(fields["Generation"]),
-            created_in=int(fields["Gen at creation"]),
-            is_read_only="readonly" in fields["Flags"],
-            is_received=fields["Received UUID"] != "-",
-        )
-    except (LookupError, ValueError) as error:
-        raise OSError(f"cannot parse the output of btrfs subvolume show: {error!r}") from error
+        # `fcntl.ioctl` would stop all threads during a request whose argument has more than 1,024 bytes.
+        result = ctypes.create_string_buffer(argument, len(argument))
+        if _libc().ioctl(descriptor, ctypes.c_ulong(request), result) < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(directory))
+        return result.raw
+    finally:
+        os.close(descriptor)
+
+
+def show(path: Path) -> Subvolume:
+    """Return the state of a subvolume, as of the last committed transaction."""
+    generation, received_uuid, created_in = _INFO.unpack(_ioctl(path, _GET_INFO, bytes(_INFO.size)))
+    is_read_only = bool(struct.unpack("=Q", _ioctl(path, _GET_FLAGS, bytes(8)))[0] & _READ_ONLY)
+    return Subvolume(generation=generation, created_in=created_in, is_read_only=is_read_only, is_received=any(received_uuid))
 
 
 def sync(path: Path) -> None:
     """Write all pending changes of the file system, including those to mapped files. Writes nothing if there are none."""
-    run("btrfs", "filesystem", "sync", path)
+    _ioctl(path, _SYNC)
 
 
 def snapshot(source: Path, target: Path, *, read_only: bool) -> None:
-    """Create a snapshot. `target` must not exist."""
-    run("btrfs", "subvolume", "snapshot", *(["-r"] if read_only else []), source, target)
+    """Create a snapshot that is on disk. `target` must not exist."""
+    descriptor = os.open(source, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        flags = _READ_ONLY if read_only else 0
+        _ioctl(target.parent, _SNAPSHOT, _SNAPSHOT_ARGUMENTS.pack(descriptor, flags, os.fsencode(target.name)))
+    finally:
+        os.close(descriptor)
 
 
 def require_no_nested_subvolume(path: Path) -> None:
@@ -93,6 +121,9 @@ def require_no_nested_subvolume(path: Path) -> None:
 
     Any user can create a nested subvolume, and a snapshot shows it as an empty directory.
     """
+    with suppress(OSError):  # it has more than fit in one reply
+        if not _CHILDREN.unpack(_ioctl(path, _GET_CHILDREN, bytes(_CHILDREN.size)))[0]:
+            return
     if nested := run("btrfs", "subvolume", "list", "-o", path).partition("\n")[0]:
         name = nested.partition(" path ")[2].partition("/")[2]
         raise OSError(f"{name} is a btrfs subvolume, which a snapshot would omit; replace it with a directory")
@@ -102,7 +133,7 @@ def delete(path: Path) -> None:
     """Delete a subvolume, a directory or a file, if it exists. No symlink is followed."""
     if is_subvolume(path):
         try:
-            run("btrfs", "subvolume", "delete", path)
+            _ioctl(path.parent, _DESTROY, _DESTROY_ARGUMENTS.pack(os.fsencode(path.name)))
         except OSError:  # it contains nested subvolumes
             run("btrfs", "property", "set", "-f", "-t", "subvol", path, "ro", "false")
     if os.path.lexists(path):
@@ -116,6 +147,7 @@ def receivable_version() -> int:
     return 2 if found and (int(found[1]), int(found[2])) >= (6, 2) else 1
 
 
+@cache
 def sendable_version() -> int:
     """Return the newest stream format that this host's kernel and btrfs-progs can both write."""
     with suppress(FileNotFoundError):

@@ -41,7 +41,8 @@ class Request:
     """A request that the standby report which copy it has.
 
     With `snapshot`, the standby first receives that snapshot. With `lease`, the standby also confirms that lease.
-    `is_full` says that the snapshot's stream reuses nothing of the standby's copy.
+    `is_full` says that the snapshot's stream reuses nothing of the standby's copy. `intact_for` is the time
+    since the active host's cutoff, in seconds, which the standby inherits in a planned move.
     """
 
     app: str
@@ -49,6 +50,7 @@ class Request:
     snapshot: Snapshot | None = None
     lease: LeaseRequest | None = None
     is_full: bool = False
+    intact_for: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

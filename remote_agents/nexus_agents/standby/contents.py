@@ -152,6 +152,8 @@ def commit(image: Image, name: str) -> list[str]:
     with image.locked():
         discard(ready)
         retained = retain(image, image.live, [name], "replaced")
+        if retained:
+            image.write_cutoff()
         incoming_path(image, name).rename(ready)
         btrfs.sync(image.root)
         discard(volume)

@@ -14,6 +14,7 @@ In the image:
     live                    a subvolume with one directory per volume; only the active host has it
     snapshots/SNAPSHOT      read-only snapshots of `live`, as sent or received
     old/ID/NAME             old copies
+    salvage/ID              the files of an old copy that the site lacks; see `salvage`
     backups/NAME            a snapshot that a backup or a scrub is reading
 
 Methods raise OSError.
@@ -32,6 +33,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
+from ..common.runtime import now
 from ..protocol.codec import ProtocolError, decode, encode
 from ..protocol.standby import APP_NAME, MIN_IMAGE_SIZE, STANDBY_DIRECTORY, ImageState, Snapshot, usable_space
 from . import btrfs, sizing
@@ -106,6 +108,23 @@ class Image:
         new.write_bytes(content)
         new.replace(self.runtime_file(kind))
 
+    def read_runtime_time(self, kind: str) -> float:
+        """Return the seconds since boot that a runtime file has, or 0 if it is missing."""
+        with suppress(FileNotFoundError):
+            return float(self.runtime_file(kind).read_bytes())
+        return 0
+
+    def write_runtime_time(self, kind: str, at: float) -> None:
+        self.write_runtime_file(kind, repr(at).encode())
+
+    def read_cutoff(self) -> float:
+        """Return the last time at which writes to the volumes may have been undone, in seconds since boot."""
+        return self.read_runtime_time("cutoff")
+
+    def write_cutoff(self, seconds_ago: float = 0) -> None:
+        """Store the result of `read_cutoff`, before the data is replaced. The caller holds the lock."""
+        self.write_runtime_time("cutoff", now() - seconds_ago)
+
     @contextmanager
     def locked(self, name: str = "state", *, wait: bool = True) -> Iterator[None]:
         """Hold a lock that all processes and threads share. Without `wait`, raise BlockingIOError if it is taken.
@@ -153,6 +172,7 @@ class Image:
         """Mount the image, unless it is mounted. The caller holds the lock."""
         if not os.path.ismount(self.root):
             self.root.mkdir(exist_ok=True)
+            self.write_cutoff()  # a crash may have lost what was not synced
             device = btrfs.run(
                 "losetup", "--find", "--show", "--nooverlap", "--sector-size", _SECTOR_SIZE, self.file
             ).strip()

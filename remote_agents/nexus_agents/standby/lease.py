@@ -29,12 +29,14 @@ from ..protocol.failover import (
     FailoverState,
     LeaseReport,
     answer_promotion,
+    is_copy_slow,
     note_release,
 )
 from ..protocol.standby import LEASE_SCRIPT, ImageState, Role, StandbyRecord
 from ..protocol.timing import configured_profile
 from . import contents, promises
 from .channel import Reply, Request, connect
+from .cycles import wait_for_cycle
 from .image import WORKER_SETTINGS, Image
 from .sender import read_status
 
@@ -57,6 +59,7 @@ class LeaseAgent:
         self._report: LeaseReport | None = None
         self._lock, self._changed, self._report_due = Lock(), Event(), Event()
         self._started_at, self._is_expired, self._error = now(), False, ""
+        self._slow_since = 0.0  # Unix time
 
     def run(self, inputs: Sequence[str]) -> int:
         """Run until the image is deleted or one of the files `inputs` changes, and return the exit code.
@@ -94,13 +97,30 @@ class LeaseAgent:
             self._follow(state.record)
         with self._lock:
             if self._lease:
-                self._update(self._lease.observed(self._decision))
-                report = self._lease.report(now(), self._lag())
+                self._update(replace(self._lease.observed(self._decision), is_slow=self._is_slow(state.record)))
+                report = self._active_report(self._lease)
         if state.record.role_of(self._host) is Role.STANDBY:
             report = self._answer(state)
         if report != self._report:
             self._report = report
             self._report_due.set()
+
+    def _is_slow(self, record: StandbyRecord) -> bool:
+        """Return the result of `is_copy_slow`. With `standby: async`, only commands wait, so slow cycles do not matter."""
+        if not (slow_at := promises.read_slow_at(self._image)):
+            return False
+        if is_copy_slow(now(), slow_at, 0 if record.is_async else read_status(self._image).slow_cycle_at(now())):
+            return True
+        promises.write_slow_at(self._image, 0)
+        return False
+
+    def _active_report(self, lease: ActiveLease) -> LeaseReport | None:
+        if not (report := lease.report(now(), self._lag())):
+            wait_for_cycle(self._image, lease.bound_at, 0)
+            return None
+        is_slow = lease.is_slow and not read_status(self._image).problem  # the sender reports a standby that fails
+        self._slow_since = (self._slow_since or wall_time()) if is_slow else 0
+        return replace(report, slow_since=self._slow_since)
 
     def _follow(self, record: StandbyRecord) -> None:
         """Assume the role that a new record gives this host."""
@@ -109,9 +129,10 @@ class LeaseAgent:
             if record.role_of(self._host) is Role.ACTIVE:
                 stored = promises.read_promise(image, record.generation)
                 lease = ActiveLease.resume(stored, record.generation, promises.read_deadline(image))
-                # After a restart of this agent, the standby gets the usual time to respond.
-                self._lease = replace(lease, confirmed_at=lease.deadline - self._duration) if stored.is_bound else lease
                 promises.write_deadline(image, lease.deadline)
+                if stored.is_bound:  # after a restart of this agent, the standby gets the usual time to respond
+                    lease = replace(lease, confirmed_at=lease.deadline - self._duration, bound_at=now())
+                self._lease = lease
             else:
                 if promises.read_deadline(image):  # this was the active host, and its services may still be running
                     promises.write_deadline(image, 0)
@@ -128,7 +149,8 @@ class LeaseAgent:
         if is_new_promise and lease.promise.is_bound:
             promises.write_promise(self._image, lease.promise)
         promises.write_deadline(self._image, lease.deadline)
-        self._lease = lease
+        # The barrier relies on the standby once it reads a deadline.
+        self._lease = replace(lease, bound_at=now()) if self._lease.deadline == math.inf > lease.deadline else lease
         self._set_watchdog()
         if is_new_promise:
             log("the standby can take over" if lease.promise.is_bound else "running without the standby")

@@ -52,6 +52,17 @@ def write_deadline(image: Image, deadline: float | None) -> None:
         image.write_runtime_file("deadline", f"{int(min(deadline, _NEVER))}\n".encode())
 
 
+def read_slow_at(image: Image) -> float:
+    """Return when a write had last waited too long for the standby, or 0."""
+    return image.read_runtime_time("slow")
+
+
+def write_slow_at(image: Image, at: float) -> None:
+    """Store the result of `read_slow_at`."""
+    with image.locked("slow"):
+        image.write_runtime_time("slow", at)
+
+
 def read_contact(image: Image, generation: int) -> Contact | None:
     """Return the last confirmation for this generation since the host's boot. The caller holds the lock `lease`."""
     with suppress(FileNotFoundError):

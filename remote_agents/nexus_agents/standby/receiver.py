@@ -43,6 +43,8 @@ def serve(connection: socket.socket, open_image: Callable[[str], Image] = Image)
             while True:
                 request = channel.receive(Request)
                 transfer = _Transfer(open_image(request.app), request.generation, peer=peer, own=own)
+                if request.intact_for is not None:
+                    transfer.inherit_cutoff(request.intact_for)
                 if request.snapshot:
                     transfer.receive(channel, request.snapshot, is_full=request.is_full)
                 copy = transfer.confirm_copy()
@@ -50,6 +52,8 @@ def serve(connection: socket.socket, open_image: Callable[[str], Image] = Image)
                     confirm_lease(open_image(request.app), request.generation, request.lease)
                 reply = Reply(copy=copy, is_confirmed=request.lease is not None)
                 channel.send(reply if request.lease else transfer.with_stream_needs(reply))
+                if request.snapshot:
+                    transfer.delete_earlier_copy()
         except ConnectionError:
             return
         except OSError as error:
@@ -77,6 +81,16 @@ class _Transfer:
         if record.generation != self._generation:
             raise PermissionError(f"the standby is at generation {record.generation}, and the sender at {self._generation}")
         return state
+
+    def inherit_cutoff(self, intact_for: float) -> None:
+        with self._image.locked():
+            self._authorize()  # a promotion sets its own cutoff
+            self._image.write_cutoff(intact_for)
+
+    def delete_earlier_copy(self) -> None:
+        """Delete the copy that a transfer has replaced. Writes are waiting for the reply, so this comes after it."""
+        with suppress(OSError), self._image.locked("receiver", wait=False):
+            self._delete_others()
 
     def confirm_copy(self) -> Snapshot | None:
         """Return the standby's copy, or None if it has none. Raises OSError if the image has become read-only."""
@@ -114,9 +128,10 @@ class _Transfer:
                 with image.locked():  # the host may have been promoted in the meantime
                     state = self._authorize()
                     image.write_state(replace(state, copy=snapshot, damage="" if is_full else state.damage))
-            finally:
+            except OSError:
                 with suppress(OSError):
                     self._delete_others()
+                raise
 
     def _delete_others(self) -> None:
         with self._image.locked():

@@ -20,6 +20,7 @@ class Transition:
 
     Attributes:
         promotes: Whether the host's copy becomes `live`.
+        loses_writes: Whether that copy may lack writes of the former active host.
         demotes: Whether the host gives up `live`.
         hands_over: Whether the change is a planned move to the host's standby, which then has all the data.
         dropped: The volumes that the host no longer has.
@@ -28,6 +29,7 @@ class Transition:
     """
 
     promotes: bool = False
+    loses_writes: bool = False
     demotes: bool = False
     hands_over: bool = False
     dropped: frozenset[str] = frozenset()
@@ -52,6 +54,7 @@ def plan_transition(state: ImageState, record: StandbyRecord, host: str, *, has_
     has_missed_one = record.generation > stored.generation + 1  # the missed record may have had `retains_copies`
     return Transition(
         promotes=promotes,
+        loses_writes=promotes and (record.retains_copies or has_missed_one),
         demotes=has_live and role is not Role.ACTIVE,
         hands_over=bool(record.active) and record.active == stored.standby and not (record.retains_copies or has_missed_one),
         dropped=before - after,
@@ -89,6 +92,8 @@ def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
     if steps.promotes:
         if not copy or not contents.list_volumes(image.path_of(copy)).issuperset(record.volumes):
             raise OSError(f"{host} cannot become the active host, because its copy lacks a volume")
+        if steps.loses_writes:
+            image.write_cutoff()
         btrfs.snapshot(image.path_of(copy), image.live, read_only=False)
         for path in [path for path in image.live.iterdir() if path.name not in record.volumes]:
             contents.discard(path)  # otherwise it would get a symlink, under a name that the other host has chosen

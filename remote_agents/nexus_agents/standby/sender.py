@@ -6,11 +6,13 @@ import errno
 import os
 import secrets
 import subprocess
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from ..common.runtime import now, wall_time
 from ..protocol.codec import encode, try_decode
+from ..protocol.failover import SLOW_CYCLE
 from ..protocol.standby import STANDBY_PORT, ImageState, Snapshot, StandbyRecord
 from . import btrfs, contents
 from .channel import CHUNK_SIZE, Channel, Reply, Request, connect
@@ -30,6 +32,8 @@ class SenderStatus:
         equal_generation: The record's generation at that moment.
         equal_at: The Unix time of that moment, or 0 if this standby has never had a copy.
         sent: The bytes sent in the current transfer, or in the last transfer if it failed.
+        started_at: The `now()` at which the current cycle started, or 0 between cycles.
+        slow_at: The `now()` at which the last slow cycle succeeded.
     """
 
     pid: int = 0
@@ -41,6 +45,12 @@ class SenderStatus:
     equal_at: float = 0
     sent: int = 0
     problem: str = ""
+    started_at: float = 0
+    slow_at: float = 0
+
+    def slow_cycle_at(self, at: float) -> float:
+        """Return when a cycle had last been running for SLOW_CYCLE, as of the time `at`. Failing cycles do not count."""
+        return at if self.started_at and at - self.started_at >= SLOW_CYCLE and not self.problem else self.slow_at
 
 
 def read_status(image: Image) -> SenderStatus:
@@ -51,15 +61,19 @@ def read_status(image: Image) -> SenderStatus:
 
 
 class Sender:
-    """The sender of one image. Other threads may use only `interrupt`, `check_connection`, `status` and `has_read_error`."""
+    """The sender of one image. Other threads may use only `interrupt`, `check_connection`, `status` and `has_read_error`.
 
-    def __init__(self, image: Image, port: int = STANDBY_PORT) -> None:
-        self._image, self._port = image, port
+    `on_current` is called as soon as `status` shows the success of a cycle.
+    """
+
+    def __init__(self, image: Image, port: int = STANDBY_PORT, on_current: Callable[[], None] = lambda: None) -> None:
+        self._image, self._port, self._on_current = image, port, on_current
+        self._reply: Reply | None = None  # the last one on this connection
         self._channel: Channel | None = None
         self._bad_streams = 0
         self.has_read_error = False  # whether the last stream failed because the image is damaged
         self.status = read_status(image)
-        self._update(pid=os.getpid())
+        self._update(pid=os.getpid(), started_at=0)
 
     def run_cycle(self, state: ImageState) -> bool:
         """Make the standby's copy equal to `live` as it is now. Return False after a failure, which `status` describes."""
@@ -70,16 +84,20 @@ class Sender:
                 self._update(equal_at=state.copy.at if state.copy and not self.status.standby else 0, problem="")
             elif state.copy:  # the roles may have been swapped twice since this host last sent a copy
                 self._update(equal_at=max(self.status.equal_at, state.copy.at))
-        self._update(standby=record.standby, generation=record.generation)
+        self._update(standby=record.standby, generation=record.generation, started_at=started)
         try:
             copy = self._copy(record)
+            with self._image.locked():  # a move that has seen this status must also see the stored copy
+                self._require(record)
+                equal = {"equal_since_boot": started, "equal_generation": record.generation, "equal_at": started_at}
+                slow_at = now() if now() - started >= SLOW_CYCLE else self.status.slow_at
+                self._update(copy=copy, sent=0, problem="", started_at=0, slow_at=slow_at, **equal)
+                self._on_current()
+                self._keep_only(record, copy)
         except OSError as error:
             self.close()
-            self._update(problem=error.strerror or str(error) or type(error).__name__)
+            self._update(problem=error.strerror or str(error) or type(error).__name__, started_at=0)
             return False
-        self._update(
-            copy=copy, equal_since_boot=started, equal_generation=record.generation, equal_at=started_at, sent=0, problem=""
-        )
         return True
 
     def interrupt(self) -> None:
@@ -96,13 +114,14 @@ class Sender:
     def close(self) -> None:
         if self._channel:
             self._channel.close()
-        self._channel = None
+        self._channel = self._reply = None
 
     def _copy(self, record: StandbyRecord) -> Snapshot:
-        image, request = self._image, Request(app=self._image.app, generation=record.generation)
+        image = self._image
+        request = Request(app=image.app, generation=record.generation, intact_for=now() - image.read_cutoff())
         channel = self._channel = self._channel or connect(record, self._port)
-        channel.send(request)
-        reply = self._receive_reply(channel)
+        earlier = self._reply  # it saves a round trip
+        reply = earlier or self._ask(channel, request)
         remote = reply.copy
         is_repair = reply.is_damaged and not image.read_state().damage  # a damaged host cannot read a full stream
         base = remote if remote and image.has_snapshot(remote) and self._bad_streams < _MAX_BAD_STREAMS else None
@@ -111,12 +130,15 @@ class Sender:
             self._keep_only(record, base)
             if missing := set(record.volumes) - contents.list_volumes(image.live):
                 raise OSError(f"{record.active} has no data for {min(missing)}")  # the standby may have the only copy
-            if base and not is_repair and not image.has_changed_since(base):
-                return base
-            btrfs.require_no_nested_subvolume(image.live)
-            sequence = max(remote.sequence if remote else 0, self.status.copy.sequence if self.status.copy else 0) + 1
-            snapshot = Snapshot(sequence=sequence, token=secrets.token_hex(8), at=wall_time())
-            btrfs.snapshot(image.live, image.path_of(snapshot), read_only=True)
+            is_unchanged = not (base is None or is_repair or image.has_changed_since(base))
+            if not is_unchanged:
+                btrfs.require_no_nested_subvolume(image.live)
+                sequence = max(remote.sequence if remote else 0, self.status.copy.sequence if self.status.copy else 0) + 1
+                snapshot = Snapshot(sequence=sequence, token=secrets.token_hex(8), at=wall_time())
+                btrfs.snapshot(image.live, image.path_of(snapshot), read_only=True)
+        if base and is_unchanged:
+            # Only a reply in this cycle shows that the standby has not taken over, and has no writes of its own.
+            return base if not earlier or self._ask(channel, request) == earlier else self._copy(record)
         # After a failure, the next cycle deletes the snapshot. The standby may have it, if only its reply was lost.
         parent = None if is_repair else base
         channel.send(replace(request, snapshot=snapshot, is_full=parent is None))
@@ -125,21 +147,25 @@ class Sender:
         if self._receive_reply(channel).copy != snapshot:
             raise OSError("the standby has not stored the copy")
         self._bad_streams = 0
-        with image.locked():
-            self._keep_only(record, snapshot)
         return snapshot
+
+    def _ask(self, channel: Channel, request: Request) -> Reply:
+        channel.send(request)
+        return self._receive_reply(channel)
+
+    def _require(self, record: StandbyRecord) -> ImageState:
+        if (state := self._image.read_state()).record != record:
+            raise OSError("the hosts have changed")
+        return state
 
     def _keep_only(self, record: StandbyRecord, copy: Snapshot | None) -> None:
         """Record the snapshot that both hosts have, and delete the others. The caller holds the lock."""
-        state = self._image.read_state()
-        if state.record != record:
-            raise OSError("the hosts have changed")
-        if state.copy != copy:
+        if (state := self._require(record)).copy != copy:
             self._image.write_state(replace(state, copy=copy))
         self._image.delete_snapshots(keep=copy)
 
     def _receive_reply(self, channel: Channel) -> Reply:
-        reply = channel.receive(Reply)
+        reply = self._reply = channel.receive(Reply)
         self._bad_streams += reply.is_bad_stream
         if reply.error:
             raise OSError(reply.error)

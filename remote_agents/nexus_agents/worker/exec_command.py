@@ -17,12 +17,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
+from ..common.runtime import now
 from ..protocol.assignments import Assignment
 from ..protocol.codec import decode
 from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.spec import ServiceSpec
 from . import network
 from .attached import EXIT_CANNOT_RUN, AttachedProcess, hang_up_in_container, read_frame
+from .barrier_client import find_unsafe_reason, has_barrier
 from .images import pulls
 from .namespaces import instance_environment, make_enter_hook
 from .systemd import systemctl
@@ -50,10 +52,15 @@ def main(argv: Sequence[str]) -> int:
         return _fail(f"{service} has no instance on {settings['host']}")
     rows, _, columns = size.partition("x")
     runner = CommandRunner(spec, settings["host"], (int(rows), int(columns)) if columns else None, term)
+    started_at, had_barrier = now(), has_barrier(spec.app)
     try:
-        return runner.execute(command) if verb == "exec" else runner.run(command)
+        code = runner.execute(command) if verb == "exec" else runner.run(command)
     except OSError as error:  # for example, its secrets are missing or its process has just exited
         return _fail(f"{spec.name}: {error.strerror or error}")
+    if (had_barrier or has_barrier(spec.app)) and (reason := find_unsafe_reason(spec.app, started_at)):
+        failure = _fail(f"{spec.name}: the command's writes may be lost, because {reason}")
+        return code or failure
+    return code
 
 
 class CommandRunner:

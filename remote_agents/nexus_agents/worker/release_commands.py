@@ -2,6 +2,7 @@
 
 A release command runs once before a new version of a service starts. The primary assigns it with a run ID and waits for
 the result. Each run starts only once, even if its assignment is read again, unless the host went down during the run.
+A run is done only when its writes to standby volumes would survive a failover.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Any
 
 from ..common.consul import Consul, decode_entry
 from ..common.notify import log
-from ..common.runtime import Event
+from ..common.runtime import Event, Thread
 from ..common.watch import Watch
 from ..protocol import keys
 from ..protocol.assignments import AssignedRelease, ReleaseAssignment, ReleaseState
@@ -20,10 +21,11 @@ from ..protocol.codec import try_from_data
 from ..protocol.reports import ReleaseReport
 from ..protocol.spec import ServiceSpec
 from . import release_units, systemd
+from .barrier_client import find_unsafe_reason, has_barrier
 from .images.present import find_present
 from .images.pulls import Pull, pull_target
 from .lifecycle import Wait
-from .release_units import one_off_name
+from .release_units import ReleaseRun, one_off_name
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +56,7 @@ class ReleaseRunner:
         self._start_blocker = start_blocker
         self._assignments: Mapping[str, AssignedRelease | _UnreadableRelease] | None = None  # None until Consul responds
         self._finished: dict[str, str] = {}  # service -> last unassigned run ID, which a stale read must not restart
+        self._confirmed: dict[str, ReleaseReport] = {}  # service -> the report of its last run that has succeeded
         self.epoch = 0
         self.report: Mapping[str, ReleaseReport] = {}
 
@@ -89,7 +92,9 @@ class ReleaseRunner:
         runs, report, pulling = release_units.list_runs(), {}, set[str]()
         for service, release in (self._assignments or {}).items():
             run = runs.get(service)
-            if run is not None and run.id == release.run_id:
+            if run and run.id == release.run_id and run.state is ReleaseState.DONE and isinstance(release, AssignedRelease):
+                report[service] = self._confirm(release.spec, run)
+            elif run is not None and run.id == release.run_id:
                 reason = (release_units.start_failure_reason(service) or run.reason) if run.not_started else run.reason
                 report[service] = ReleaseReport(run_id=run.id, state=run.state, reason=reason)
             elif isinstance(release, _UnreadableRelease):
@@ -109,6 +114,25 @@ class ReleaseRunner:
             systemd.remove_pulls(sorted(release_pulls - pulling))
         self.report = report
         return {name: pull for name, pull in pulls.items() if name not in release_pulls}
+
+    def _confirm(self, spec: ServiceSpec, run: ReleaseRun) -> ReleaseReport:
+        """Return the report of a run that has succeeded. It counts as running while a thread waits for the barrier."""
+        if (known := self._confirmed.get(spec.name)) and known.run_id == run.id:
+            return known
+
+        def wait() -> None:
+            reason = find_unsafe_reason(spec.app, run.started_at)
+            if self._confirmed[spec.name].run_id == run.id:
+                state = ReleaseState.FAILED if reason else ReleaseState.DONE
+                self._confirmed[spec.name] = ReleaseReport(run_id=run.id, state=state, reason=reason)
+                self._changed.set()
+
+        must_wait = has_barrier(spec.app)
+        report = ReleaseReport(run_id=run.id, state=ReleaseState.RUNNING if must_wait else ReleaseState.DONE)
+        self._confirmed[spec.name] = report
+        if must_wait:
+            Thread(target=wait, daemon=True).start()
+        return report
 
     def _start_run(self, release: AssignedRelease, pull: Pull | None) -> tuple[ReleaseState, str]:
         """Start the run if its image and inputs are ready. Return its state and, if it cannot start, the reason."""

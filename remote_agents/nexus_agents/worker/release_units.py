@@ -23,7 +23,7 @@ from .units.service import UNIT_DIR
 
 RUN_KEY = "X-Nexus-Run="
 NOT_STARTED_REASON = "did not start or was stopped"
-_PROPERTIES = "Id,ActiveState,Result,ExecMainStatus,Job"
+_PROPERTIES = "Id,ActiveState,Result,ExecMainStatus,ExecMainStartTimestampMonotonic,Job"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,12 +34,14 @@ class ReleaseRun:
         id: The run ID that the primary assigned.
         reason: Why the run failed, for display.
         not_started: Whether the unit never started or was stopped.
+        started_at: When a run that is done had started, in seconds since boot.
     """
 
     id: str
     state: ReleaseState
     reason: str = ""
     not_started: bool = False
+    started_at: float = 0
 
 
 def one_off_name(service: str) -> str:
@@ -60,7 +62,9 @@ def parse_run(run_id: str, properties: Mapping[str, str]) -> ReleaseRun:
     """Return the state of a run from the systemd properties of its unit."""
     active, result = properties.get("ActiveState"), properties.get("Result", "")
     if active == "active":
-        return ReleaseRun(run_id, ReleaseState.DONE)
+        return ReleaseRun(
+            run_id, ReleaseState.DONE, started_at=int(properties.get("ExecMainStartTimestampMonotonic", 0)) / 1e6
+        )
     if active in ("activating", "deactivating", "reloading") or properties.get("Job", "0") not in ("", "0"):
         return ReleaseRun(run_id, ReleaseState.RUNNING)
     if active == "inactive":  # a dependency failed, or the unit was stopped manually

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 from ..common.consul import Consul, ConsulError
 from ..common.runtime import Event, Thread, sleep, wall_time
@@ -85,5 +84,5 @@ class Reporter(Thread):
             self._health.flush(report)
         at = round(wall_time(), 1)
         # Only the time is known before the first report. An empty `services` would claim that nothing runs.
-        value = to_data(replace(report, at=at, enforces_leases=True)) if report else {"at": at, "enforces_leases": True}
+        value = {**(to_data(report) if report else {}), "at": at, "enforces_leases": True, "has_barrier": True}
         self._consul.put(f"/v1/kv/{keys.report_key(self._host)}", value, timeout=8.0)

@@ -22,10 +22,10 @@ stop_units() {
   fi
   disable_units nexus-peer.socket
   if is_managed_unit nexus-peer.socket; then live systemctl stop 'nexus-peer@*.service' 2>/dev/null || :; fi
-  disable_units nexus-standby-receiver.socket
+  disable_units nexus-standby-receiver.socket nexus-standby-barrier.socket
   if is_managed_unit nexus-standby@.service; then
     live systemctl stop 'nexus-standby@*.service' 'nexus-standby-receiver*.service' 2>/dev/null || :
-    live systemctl stop 'nexus-standby-lease@*.service' 2>/dev/null || :
+    live systemctl stop 'nexus-standby-lease@*.service' 'nexus-standby-barrier*.service' 2>/dev/null || :
     rm -f "$root"/etc/systemd/system/nexus-worker.service.wants/nexus-standby@*.service
     rmdir "$root/etc/systemd/system/nexus-worker.service.wants" 2>/dev/null || :
   fi

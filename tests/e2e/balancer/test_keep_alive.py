@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from fabfile.chaos.runner.load import ConnectionPool, LoadTarget, make_tls_context
-from nexus_agents.balancer.caddy.delivery import POLL_INTERVAL
+from nexus_agents.balancer.caddy.sources import POLL_INTERVAL
 from tests.e2e.support.cluster_state import HELLO
 from tests.e2e.support.instances import instances
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, service_hosts, services

@@ -100,21 +100,22 @@ def placing_orders() -> Iterator[list[int]]:
 
 @contextmanager
 def uploads_on(lab: Lab, host: str) -> Iterator[Callable[[], None]]:
-    """Store uploads on the host. Yields a function that waits until its standby has them, and accepts new ones."""
+    """Keep storing uploads on the host. Yields a function that waits until its standby has taken over, and has them all."""
     if not HAS_BTRFS:
         yield lambda: None
         return
     site = Site(lab)
     with uploading() as uploads:
         lab.inv_ok("volume.move", VOLUMES[0], host, "--yes")
-    lab.inv_ok("volume.move", VOLUMES[0], host, "--yes")  # this waits until the standby is current
-    eventually(lambda: site.standby()["can_take_over"], SECONDS, site.standby)
+        _, standby, _ = site.hosts_in_sync()
 
-    def check() -> None:
-        with uploading():
-            assert site.missing(uploads) == set()
+        def check() -> None:
+            lab.eventually(standby, "systemctl is-active nexus-svc-gallery", SECONDS)
+            uploads.wait_for_more()
+            acknowledged = set(uploads.acknowledged)
+            assert acknowledged - site.stored(standby, *VOLUMES) == set()
 
-    yield check
+        yield check
 
 
 def wait_for_more(orders: list[int], database: Postgres) -> None:

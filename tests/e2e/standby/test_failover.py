@@ -21,7 +21,6 @@ from tests.e2e.support.standby import (
     SERVERS,
     VOLUMES,
     Site,
-    Uploads,
     dropping,
     uploading,
 )
@@ -53,33 +52,26 @@ def reader_address(lab: Lab, host: str) -> str:
     return lab.run(host, netstat).split()[3]
 
 
-def report(site: Site, uploads: Uploads, fault_at: float) -> set[int]:
-    """Print the pause and the age of the oldest lost upload, and return the lost ones."""
-    missing = site.missing(uploads)
-    pause, oldest = uploads.longest_pause, uploads.oldest(missing, fault_at)
-    print(f"paused for {pause:.1f} s; {len(missing)} uploads are missing, the oldest from {oldest:.1f} s before the fault")
-    return missing
-
-
 def wait_healthy(lab: Lab) -> None:
     """A backup that failed while an earlier test had its repository's host down would be retried only minutes later."""
     for volume in VOLUMES:
         eventually(lambda volume=volume: lab.inv("volume.backup", volume).returncode == 0, SECONDS)
+    Site(lab).salvage()
     lab.wait_healthy()
 
 
-def test_standby_takes_over_after_a_power_off_and_nothing_is_deleted(site: Site) -> None:
+def test_standby_takes_over_after_a_power_off_and_no_acknowledged_write_is_lost(site: Site) -> None:
     lab, (active, standby, third) = site.lab, site.hosts_in_sync()
     lab.inv("host.promote", active, "--yes")
     connection = reader_address(lab, third)
-    with uploading() as uploads:
-        fault_at = time.monotonic()
-        with Postgres(lab).powered_off(active):
-            wait_until_active(site, standby)
-            uploads.wait_for_more()
-            eventually(lambda: reader_address(lab, third) != connection)
+    with uploading(3) as uploads, Postgres(lab).powered_off(active):
+        wait_until_active(site, standby)
+        uploads.wait_for_more()
+        eventually(lambda: reader_address(lab, third) != connection)
     assert site.hosts_in_sync()[:2] == (standby, active)
-    assert report(site, uploads, fault_at) <= site.stored(active, site.old_copies(active, "media")[-1])
+    print(f"paused for {uploads.longest_pause:.1f} s")
+    assert site.missing(uploads) == set()
+    assert site.old_copies(active, "media")
     assert f"{standby} takes over log, media, thumbs from {active}" in lab.inv_ok("events")
 
 
@@ -115,12 +107,11 @@ def test_clean_shutdown_loses_nothing(site: Site) -> None:
     lab, (active, standby, _) = site.lab, site.hosts_in_sync()
     wait_healthy(lab)
     with uploading() as uploads:
-        fault_at = time.monotonic()
         lab.run(active, "systemctl poweroff --no-block", check=False)
         subprocess.run(["docker", "wait", compose.container_name(active)], capture_output=True, timeout=SECONDS, check=True)
         wait_until_active(site, standby)
         Postgres(lab).power.power_on(active)
-    assert report(site, uploads, fault_at) == set()
+    assert site.missing(uploads) == set()
     eventually(lambda: service_hosts(lab, "web") == [standby])
 
 

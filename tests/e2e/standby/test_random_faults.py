@@ -1,4 +1,5 @@
 """After every fault, two applications in opposite roles run again and can fail over, without an operator.
+No acknowledged upload is lost.
 
 NEXUS_TEST_FAULTS is the number of rounds, and NEXUS_TEST_SEED selects their faults. With `-s`, pytest shows each one.
 """
@@ -24,7 +25,7 @@ from tests.e2e.support.standby import CLOCK, SECONDS, SERVERS, VOLUMES, Site, dr
 COUNT = int(os.environ.get("NEXUS_TEST_FAULTS", "3"))
 SEED = int(os.environ.get("NEXUS_TEST_SEED", "20"))  # it starts with two hosts at once, a power-off and a killed move
 SERVICES = {"default": "web", "timer": "timer_clock"}  # by application
-_AGENTS = "nexus-worker nexus-orchestrator 'nexus-standby@*' 'nexus-standby-lease@*'"
+_AGENTS = "nexus-worker nexus-orchestrator 'nexus-standby@*' 'nexus-standby-lease@*' 'nexus-standby-barrier*.service'"
 _HOLD_DELAY = 10  # seconds in which a hold stops the site
 _RECOVERY_TIMEOUT = FLAP_COOLDOWN + 2 * SECONDS
 
@@ -112,5 +113,8 @@ def test_services_run_again_after_random_faults(fresh_lab: Lab, tmp_path: Path) 
     rng = random.Random(SEED)  # noqa: S311
     for _ in range(COUNT):
         give_opposite_roles(site, timer)
-        run_round(site, rng)
-        assert_recovers(site)
+        with uploading() as uploads:
+            run_round(site, rng)
+            assert_recovers(site)
+        print(f"{len(uploads.acknowledged)} uploads were acknowledged, and {len(uploads.failed)} failed", flush=True)
+        assert site.missing(uploads) == set()

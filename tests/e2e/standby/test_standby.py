@@ -53,7 +53,7 @@ def test_moves_to_the_standby_and_to_a_third_host_lose_nothing(site: Site) -> No
         uploads.wait_for_more()
         print(site.lab.inv_ok("volume.move", "thumbs", third, "--yes"))
     assert site.hosts() == (third, second, first)
-    assert site.missing(uploads) == set()
+    assert (site.missing(uploads), uploads.failed) == (set(), [])
     for host, name in [(h, copy) for h in SERVERS for volume in VOLUMES for copy in site.old_copies(h, volume)]:
         site.lab.inv_ok("volume.remove", name, "--host", host, "--yes")
     site.lab.eventually(first, f"test ! -e {DIRECTORY}/.standby/default")
@@ -110,8 +110,10 @@ def test_copy_is_promoted_as_a_data_risk_and_the_returning_host_keeps_its_data(s
         lab.inv_ok("volume.move", "media", standby, "--yes", "--accept-risk", "stale-copy:default")
         with uploading() as uploads:
             pass
+    eventually(lambda: site.standby()["stranded"], SECONDS, site.standby)
+    site.salvage()
     lab.wait_healthy(SECONDS)
-    assert unsent.acknowledged.keys() <= site.stored(active, site.old_copies(active, "media")[-1])
+    assert site.missing(unsent) == set()
     lab.inv_ok("volume.move", "media", active, "--yes")
     assert site.missing(uploads) == set()
 

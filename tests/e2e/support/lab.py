@@ -304,10 +304,10 @@ for agent in scheduler manager server; do systemctl disable --now nexus-backup-$
 systemctl stop 'nexus-backup-*' 'nexus-staging-*' 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
 systemctl stop 'nexus-netns@*' nexus.slice
 [ ! -e /run/docker.pid ] || docker network rm nexus
-systemctl disable --now nexus-delivery nexus-standby-receiver.socket
+systemctl disable --now nexus-delivery nexus-standby-receiver.socket nexus-standby-barrier.socket
 systemctl stop 'nexus-standby*'
 umount --lazy /var/lib/nexus-volumes/.standby/*/received /var/lib/nexus-volumes/.standby/*/mnt
-rm -rf /etc/systemd/system/nexus-standby-receiver.socket /etc/systemd/system/nexus-worker.service.wants
+rm -rf /etc/systemd/system/nexus-standby-*.socket /etc/systemd/system/nexus-worker.service.wants
 systemctl disable --now nexus-dns nexus-router consul caddy nexus-upstreams nexus-firewall
 for unit in nexus-files.socket nexus-peer.socket; do systemctl disable --now $unit; rm -f /etc/systemd/system/$unit; done
 systemctl disable --now nexus-mesh

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from http.client import HTTPException
 from itertools import count, pairwise
@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
+from fabfile.chaos.runner.load import LoadTarget, connect, make_tls_context
 from fabfile.lab import compose
 from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
 from tests.e2e.support.cluster_state import running_instances
@@ -34,31 +34,36 @@ CLOCK = {
     "stop_timeout": "1s",
     "volumes": [{"source": "log", "target": "/log", "standby": True}],
 }
-_DOMAIN = "uploads.lab.test"
+_PATIENCE = 20  # seconds that a client waits for a response
+DOMAIN = "uploads.lab.test"
 _ADDRESSES = [node.ssh for node in compose.NODES if node.name in SERVERS]
 _NUMBERS = count()
-# It never syncs, as most applications do not. A load balancer may repeat a GET.
+# It never syncs, as most applications do not.
 _SERVER = """
 import http.server, os
 class Handler(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["Content-Length"]))
         if number := self.path.removeprefix("/upload/").strip("/"):
             for directory in ("/srv/media", "/srv/thumbs"):
-                with open(f"{directory}/{number}.upload", "w") as file:
-                    file.write(number * 100)
+                with open(f"{directory}/{number}.upload", "wb") as file:
+                    file.write(body)
+        self.do_GET()
+    def do_GET(self):
         self.send_response(200)
         self.end_headers()
     def log_message(self, *_): pass
+http.server.ThreadingHTTPServer.request_queue_size = 128
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 """
 
 
-def upload_service(*, standby: bool = True) -> dict[str, Any]:
+def upload_service(*, standby: bool | str = True) -> dict[str, Any]:
     """Return the site's entry in services.yml."""
     backup = {"every": "1d", "keep": "7d"}
     volumes = [{"source": name, "target": f"/srv/{name}", "standby": standby, "backup": backup} for name in VOLUMES]
     command = ["python3", "-c", f"exec({_SERVER!r})"]
-    return {"command": command, "port": 8080, "domain": _DOMAIN, "check": {"http": "/"}, "volumes": volumes}
+    return {"command": command, "port": 8080, "domain": DOMAIN, "check": {"http": "/"}, "volumes": volumes}
 
 
 @dataclass
@@ -83,21 +88,25 @@ class Uploads:
 
 
 @contextmanager
-def uploading() -> Iterator[Uploads]:
+def uploading(clients_each: int = 1) -> Iterator[Uploads]:
     """Send numbered uploads to every load balancer while the block runs."""
     uploads, stopped = Uploads(), threading.Event()
 
     def send(address: str) -> None:
+        target = LoadTarget(address, DOMAIN, "/")
+        context = make_tls_context(target)
         while not stopped.wait(0.1):
-            target = LoadTarget(address, _DOMAIN, f"/upload/{(number := next(_NUMBERS))}")
-            with suppress(OSError, HTTPException):
-                if fetch(target, make_tls_context(target))[0] == 200:
+            number = next(_NUMBERS)
+            with suppress(OSError, HTTPException), closing(connect(target, context)) as connection:
+                connection.sock.settimeout(_PATIENCE)
+                connection.request("POST", f"/upload/{number}", str(number) * 100)
+                if connection.getresponse().status == 200:
                     uploads.acknowledged[number] = time.monotonic()
             if number not in uploads.acknowledged:
                 uploads.failed.append(number)
 
-    with ThreadPoolExecutor(len(_ADDRESSES)) as pool:
-        clients = pool.map(send, _ADDRESSES)
+    with ThreadPoolExecutor(clients_each * len(_ADDRESSES)) as pool:
+        clients = pool.map(send, clients_each * _ADDRESSES)
         try:
             uploads.wait_for_more()
             yield uploads
@@ -133,7 +142,7 @@ class Site:
         hosts = {name: inventory["hosts"][name] | {"roles": ["manager", "worker", "loadbalancer"]} for name in names}
         self.lab.inventory.write_text(json.dumps(inventory | {"hosts": hosts, "backups": {"near": {"host": names[0]}}}))
 
-    def configure(self, *, standby: bool = True, **others: Mapping[str, Any]) -> None:
+    def configure(self, *, standby: bool | str = True, **others: Mapping[str, Any]) -> None:
         """Write services.yml."""
         web = upload_service(standby=standby)
         self.lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines({'web': web, **others})}")
@@ -170,6 +179,11 @@ class Site:
     def missing(self, uploads: Uploads) -> set[int]:
         """Return the acknowledged uploads that the active host lacks."""
         return uploads.acknowledged.keys() - self.stored(self.hosts()[0], *VOLUMES)
+
+    def salvage(self) -> None:
+        """Copy back the uploads that a takeover has left behind. `status` reports them, although none was acknowledged."""
+        for name in VOLUMES:
+            eventually(lambda name=name: self.lab.inv("volume.salvage", name, "--yes").returncode == 0, SECONDS)
 
     def old_copies(self, host: str, name: str) -> list[str]:
         """Return the names of a volume's old copies on the host."""

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
 
-from nexus_agents.protocol.standby import CYCLE
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.postgres import Postgres
 from tests.e2e.support.standby import CLOCK, SECONDS, Site, uploading
@@ -35,12 +33,8 @@ def test_upgrade_restarts_no_service_and_the_standby_takes_over_afterwards(fresh
         active, standby, _ = site.hosts_in_sync()
     assert (site.processes("web", "clock"), uploads.failed) == (before, [])
 
-    # The copy is asynchronous, so wait for one from well after the last upload.
-    copied_at = max(uploads.acknowledged.values()) + CYCLE
-    eventually(lambda: time.monotonic() - site.standby()["age"] > copied_at, SECONDS, site.standby)
-    with Postgres(lab).powered_off(active):
+    assert site.standby()["protects_writes"]
+    with uploading() as later, Postgres(lab).powered_off(active):
         eventually(lambda: [host for host, _ in site.processes("web", "clock")] == [standby] * 2, SECONDS)
-        with uploading() as later:
-            pass
     assert site.hosts_in_sync()[:2] == (standby, active)
     assert site.missing(uploads) == site.missing(later) == set()

@@ -28,7 +28,7 @@ import pytest
 from fabfile.common.templates import render_template
 from nexus_agents.balancer.caddy.admin import CaddyAdmin, CaddyUnreachableError
 from nexus_agents.balancer.caddy.config import build_config, encode
-from nexus_agents.balancer.caddy.delivery import POLL_INTERVAL
+from nexus_agents.balancer.caddy.sources import POLL_INTERVAL
 from nexus_agents.balancer.instance_checks import Check
 from nexus_agents.balancer.publisher import BalancerInput, Publisher
 from nexus_agents.balancer.upstream_dns import RESOLVER, RUNTIME_DIR

@@ -32,6 +32,8 @@ _RESERVED_PORTS = {
     872: "the backup server",
     874: "the delivery of images and sources",
     875: "the delivery of secrets and files",
+    876: "the copies of standby volumes",
+    877: "the write barrier of standby volumes",
     2019: "Caddy (admin API)",
     8300: "Consul (server RPC)",
     8301: "Consul (gossip)",
@@ -113,7 +115,7 @@ def _validate_ports(value: object) -> tuple[PortMapping, ...]:
 @validator(
     {"type": "array", "items": {"anyOf": [_ENTRY_JSON_SCHEMA, schema.json_schema_for_keys(_PUBLISH_ENTRY_KEYS)]}},
     "each `[ADDRESS:]PORT[:TARGET][/udp]` or `{port, allow_from, via}`; ranges as in `ports`; one service per port; "
-    "not 22, 80, 443, 870–872, 874–876, 2019, 8300–8305, 8500, 8600 or a host's SSH port",
+    "not 22, 80, 443, 870–872, 874–877, 2019, 8300–8305, 8500, 8600 or a host's SSH port",
 )
 def _validate_publish(value: object) -> tuple[PortMapping, ...]:
     return _validate_port_list(value, public=True)

@@ -28,7 +28,7 @@ from ..routes import (
 from ..upstream_dns import RESOLVER, RUNTIME_DIR
 from ..upstreams import upstream_groups
 from .acme import HTTP_CHALLENGE_ONLY, challenge_routes
-from .delivery import DeliverySettings, delivery_handlers, health_route
+from .delivery import delivery_handlers, health_route
 from .file_server import STATIC_LINKS_DIR, file_handlers, static_site_route
 from .forward_auth import auth_unavailable_route, forward_auth_handlers, strip_auth_headers
 from .middleware import (
@@ -51,6 +51,7 @@ from .proxy import (
     subroute,
     text_response,
 )
+from .sources import DeliverySettings
 
 ADMIN_ADDRESS = "unix//run/caddy/admin.sock"
 # No public CA signs certificates for these.
@@ -93,7 +94,8 @@ def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) ->
             - "trusted_proxies": a list of networks.
             - "timing": the name of the timing profile.
             - "stream_close_delay": how long streams outlive a reload, as a Caddy duration (2.7 or newer).
-            - "hold", "runtime", "resolver", "ports": see `DeliverySettings`. The first two are `is_current` and `directory`.
+            - "hold", "runtime", "resolver", "ports", "barriers": see `DeliverySettings`. The first two are `is_current` and
+              `directory`.
             - "static": the directory of the symlinks that `static_files` maintains.
             - "handover": whether reloads use `listener_handover`.
     """
@@ -205,6 +207,7 @@ def _delivery_settings(settings: Mapping[str, Any]) -> DeliverySettings:
         proxy_options={"stream_close_delay": streams} if streams else {},
         request_headers=_VISITOR_HEADERS if _trusted_proxies(settings) else {},
         dial_timeout=configured_profile(settings).dial_timeout,
+        barriers=settings.get("barriers") or (),
     )
 
 

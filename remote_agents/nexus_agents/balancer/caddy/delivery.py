@@ -13,18 +13,17 @@ There are no passive health checks, because a client could eject every instance 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
 from ...protocol.routes import Scheme
 from ..routes import HEALTH_PATH, Route, is_wildcard
-from ..upstream_dns import DOWN_DIRECTORY, SELF_NAME, upstream_name
+from ..upstream_dns import SELF_NAME, upstream_name
 from ..upstreams import preferred_group, upstream_group
+from .barrier import write_routes
 from .proxy import CLOSE_CONNECTION, RETRY_AFTER, Json, hide_server_header, subroute, text_response
+from .sources import DeliverySettings, dns_source, down_matcher, duration
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
 MAX_IDLE_CONNECTIONS = 128  # per instance; with fewer than its concurrent requests, many GETs need a new connection
-POLL_INTERVAL = 0.1  # seconds between DNS lookups; part of `TimingProfile.drain_time`
 # Seconds between a held request's attempts. Each is a dial, or an uncached lookup that blocks those of all other services.
 RETRY_INTERVAL = 0.5
 
@@ -50,19 +49,6 @@ _RESOLVED_HEADER = "X-Nexus-Resolved"
 _TIMED_OUT: Json = {"vars": {"{http.error.status_code}": ["504"]}}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DeliverySettings:
-    """What all routes of a load balancer share."""
-
-    directory: str  # of `UpstreamRecords`
-    resolver: str  # ADDRESS:PORT of the DNS server
-    ports: Mapping[str, Sequence[int]]  # on which the instances listen, by upstream group
-    is_current: bool  # Caddy 2.11.2 or later: it can discard a body, and retains one after a failed connection attempt
-    proxy_options: Json  # for each `reverse_proxy` handler
-    request_headers: Mapping[str, list[str]]  # set on each request to an instance
-    dial_timeout: float  # seconds
-
-
 def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     """Return the last handlers of a service's route. They respond with 503 at once if the service is down."""
     group = upstream_group(route.service, route.port, route.scheme)
@@ -74,7 +60,7 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     proxy = first = reverse_proxy(route, group, settings, is_preferred=True) if route.near else any_instance
     # Connections to a wildcard's instances differ in their TLS server name.
     if can_keep := settings.is_current and not (route.scheme is Scheme.HTTPS and is_wildcard(route.domain)):
-        keep_alive = {"idle_timeout": _duration(IDLE_TIMEOUT), "max_idle_conns_per_host": MAX_IDLE_CONNECTIONS}
+        keep_alive = {"idle_timeout": duration(IDLE_TIMEOUT), "max_idle_conns_per_host": MAX_IDLE_CONNECTIONS}
         first = {**proxy, "transport": {**proxy["transport"], "keep_alive": keep_alive}}
     # A dying instance can fail two attempts: one that it was handling, and one that waits in its listener's queue.
     attempts = [
@@ -83,15 +69,18 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
         *([until_connected(any_instance, route.timeout)] if route.near else []),
     ]
     repeat = {"match": [_REPEATABLE], "handle": [*([_DISCARD_BODY] if can_keep else []), *attempts]}
-    last = until_connected(proxy, route.timeout)
-    buffered = [{"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}] if settings.is_current else []
-    return [subroute([if_down(group, unavailable, settings), repeat, *buffered, _CLOSE_AFTER_STREAM, {"handle": [last]}])]
+
+    def deliver(options: Json) -> list[Json]:
+        last = {**until_connected(proxy, route.timeout), **options}
+        buffered = {"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}
+        return [*([buffered] if settings.is_current else []), _CLOSE_AFTER_STREAM, {"handle": [last]}]
+
+    return [subroute([if_down(group, unavailable, settings), repeat, *write_routes(route, settings, deliver), *deliver({})])]
 
 
 def if_down(group: str, handler: Json, settings: DeliverySettings) -> Json:
     """Return a route that runs `handler` if no instance of the group is expected soon, so that waiting is pointless."""
-    marker = {"root": f"{settings.directory}/{DOWN_DIRECTORY}", "try_files": [f"/{group}"]}
-    return {"match": [{"file": marker}], "handle": [handler]}
+    return {"match": [down_matcher(group, settings)], "handle": [handler]}
 
 
 def attempt(proxy: Json, *final_errors: Json) -> Json:
@@ -105,14 +94,14 @@ def until_connected(proxy: Json, seconds: float) -> Json:
     """Return `proxy`, changed so that it retries while there is no instance or none accepts the connection."""
     # Without `retry_match`, Caddy would also repeat a GET that crashes its instance until the time is up.
     never = [{"expression": "false"}]
-    retries = {"try_duration": _duration(seconds), "try_interval": _duration(RETRY_INTERVAL), "retry_match": never}
+    retries = {"try_duration": duration(seconds), "try_interval": duration(RETRY_INTERVAL), "retry_match": never}
     return {**proxy, "load_balancing": {**proxy["load_balancing"], **retries}}
 
 
 def reverse_proxy(route: Route, group: str, settings: DeliverySettings, *, is_preferred: bool = False) -> Json:
     """Return a handler that tries one instance of the group once, on a new connection. The group must have ports."""
     records = preferred_group(group) if is_preferred else group
-    sources = [_dns_source(upstream_name(records, port), port, settings) for port in settings.ports[group]]
+    sources = [dns_source(upstream_name(records, port), port, settings) for port in settings.ports[group]]
     policy: Json = {"policy": "least_conn"}
     if route.sticky:
         name = "nexus_" + hashlib.sha256(group.encode()).hexdigest()[:8]
@@ -120,8 +109,8 @@ def reverse_proxy(route: Route, group: str, settings: DeliverySettings, *, is_pr
     transport: Json = {
         "protocol": "http",
         "versions": ["h2c", "2"] if route.scheme is Scheme.H2C else ["1.1"],
-        "dial_timeout": _duration(settings.dial_timeout),
-        "response_header_timeout": _duration(route.timeout),
+        "dial_timeout": duration(settings.dial_timeout),
+        "response_header_timeout": duration(route.timeout),
         "keep_alive": {"enabled": False},
         "compression": False,  # or Caddy requests gzip and decompresses it for clients that do not accept it
     }
@@ -129,7 +118,7 @@ def reverse_proxy(route: Route, group: str, settings: DeliverySettings, *, is_pr
     if route.scheme is Scheme.HTTPS:
         # No CA signs an instance's address, which Caddy 2.11 would also send as the Host header.
         name = "{http.request.host}" if is_wildcard(route.domain) else route.domain
-        transport["tls"] = {"insecure_skip_verify": True, "server_name": name, "handshake_timeout": _duration(route.timeout)}
+        transport["tls"] = {"insecure_skip_verify": True, "server_name": name, "handshake_timeout": duration(route.timeout)}
         headers["Host"] = ["{http.request.hostport}"]
     return {
         "handler": "reverse_proxy",
@@ -145,7 +134,7 @@ def health_route(http_port: int, settings: DeliverySettings) -> Json:
     """Return the route of `HEALTH_PATH`. Caddy proxies it to itself through DNS, so it fails if nexus-upstreams does."""
     proxy = {
         "handler": "reverse_proxy",
-        "dynamic_upstreams": _dns_source(SELF_NAME, http_port, settings),
+        "dynamic_upstreams": dns_source(SELF_NAME, http_port, settings),
         "rewrite": {"method": "GET", "uri": f"{HEALTH_PATH}?"},
         "headers": {"request": {"set": {_RESOLVED_HEADER: ["1"]}}, "response": {"delete": ["Via"]}},
         "transport": {"protocol": "http", "keep_alive": {"enabled": False}},
@@ -154,18 +143,3 @@ def health_route(http_port: int, settings: DeliverySettings) -> Json:
     errors = {"routes": [{"handle": [text_response(503, "nexus-upstreams does not answer.\n", RETRY_AFTER)]}]}
     check = {**subroute([resolved, {"handle": [proxy]}]), "errors": errors}
     return {"match": [{"path": [HEALTH_PATH]}], "handle": [hide_server_header(), check], "terminal": True}
-
-
-def _dns_source(name: str, port: int, settings: DeliverySettings) -> Json:
-    return {
-        "source": "a",
-        "name": f"{name}.",
-        "port": str(port),
-        "refresh": _duration(POLL_INTERVAL),
-        "resolver": {"addresses": [settings.resolver]},
-        **({"versions": {"ipv4": True, "ipv6": False}} if settings.is_current else {}),
-    }
-
-
-def _duration(seconds: float) -> str:
-    return f"{round(seconds * 1000)}ms"

@@ -13,8 +13,9 @@ from ...protocol.routes import Scheme
 from ...protocol.shared_paths import governing_routes
 from ..routes import Route, canonical_header
 from ..upstreams import upstream_group
-from .delivery import DeliverySettings, attempt, if_down, reverse_proxy, until_connected
+from .delivery import attempt, if_down, reverse_proxy, until_connected
 from .proxy import DEFAULT_HEADERS, RETRY_AFTER, Json, hide_server_header, set_default_headers, subroute, text_response
+from .sources import DeliverySettings
 
 _STATE_VARIABLE = "nexus_forward_auth"  # request variable: `asked`, then `passed`
 _PENDING = {"vars": {_STATE_VARIABLE: ["asked"]}}

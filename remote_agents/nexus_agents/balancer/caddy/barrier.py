@@ -1,0 +1,89 @@
+"""Caddy handlers that hold the response to a write until the standby has the data; see `standby.barrier`.
+
+A write first waits until the active host can answer, so that it is not carried out during a takeover and then refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ...protocol.standby import BARRIER_PORT, INTACT_HEADER, QUESTION_TIMEOUT
+from ..routes import Route
+from ..upstream_dns import upstream_name
+from ..upstreams import barrier_group, retired_barrier_group
+from .proxy import RETRY_AFTER, Json, subroute, text_response
+from .sources import POLL_INTERVAL, DeliverySettings, dns_source, down_matcher, duration
+
+_WRITE: Json = {"not": [{"method": ["GET", "HEAD", "OPTIONS", "CONNECT"]}]}  # HTTP/2 opens a WebSocket with CONNECT
+_READY_TIMEOUT = 3.0  # seconds for one attempt; a kept connection to a dead host reports nothing
+_MIN_PATIENCE = 30.0  # seconds; a route's short timeout must not fail writes while the host waits for its release
+_CONFIRMED = "599"  # the status of a private error
+_NOT_SENT = text_response(503, "The service cannot store data now. Try again in a few seconds.\n", RETRY_AFTER)
+_UNCONFIRMED = text_response(503, "The service could not confirm that it has stored this request.\n", RETRY_AFTER)
+_COPY: Json = {"handler": "copy_response"}
+# The question to the barrier overwrites the proxy's placeholders.
+_SAVE_TIMES: Json = {
+    "handler": "vars",
+    "nexus_answered": "{http.request.duration_ms}",
+    "nexus_latency": "{http.reverse_proxy.upstream.latency_ms}",
+}
+# Whether the volumes have been intact since the request was sent to its instance.
+_IS_INTACT = (
+    f"double({{http.reverse_proxy.header.{INTACT_HEADER}}}) >= "
+    "{http.request.duration_ms} - double({http.vars.nexus_answered}) + double({http.vars.nexus_latency})"
+)
+
+
+def write_routes(route: Route, settings: DeliverySettings, deliver: Callable[[Json], list[Json]]) -> list[Json]:
+    """Return the route for the writes of an application with a barrier, or none for another application.
+
+    Args:
+        deliver: Returns the routes that send a request to an instance, given further options of their proxies.
+    """
+    if route.app not in settings.barriers:
+        return []
+    suspended, retired = (down_matcher(group(route.app), settings) for group in (barrier_group, retired_barrier_group))
+    ready = _question(route, "ready", settings, _READY_TIMEOUT, [{"handle": [{"handler": "vars", "nexus_gate": "open"}]}])
+    is_open = {"vars": {"nexus_gate": ["open"]}}
+    # An error route also catches the errors of the handlers that follow, and those are not the barrier's.
+    rethrow = {"match": [is_open], "handle": [{"handler": "error", "status_code": "{http.error.status_code}"}]}
+    gate = {**subroute([{"handle": [ready]}]), "errors": {"routes": [rethrow, {"handle": [_NOT_SENT]}]}}
+    # Inside the question's own handler, `copy_response` would copy the barrier's response. An error leaves that handler.
+    verdict = [
+        {"match": [{"expression": _IS_INTACT}], "handle": [{"handler": "error", "status_code": _CONFIRMED}]},
+        {"handle": [_UNCONFIRMED]},
+    ]
+    confirm = _question(route, "confirm", settings, QUESTION_TIMEOUT, verdict)
+    outcomes = [{"match": [{"vars": {"{http.error.status_code}": [_CONFIRMED]}}], "handle": [_COPY]}]
+    held = [
+        {"match": [retired, {**suspended, "not": [is_open]}], "handle": [_COPY]},
+        {"handle": [_SAVE_TIMES]},
+        {"handle": [{**subroute([{"handle": [confirm]}]), "errors": {"routes": [*outcomes, {"handle": [_UNCONFIRMED]}]}}]},
+    ]
+    routes = [
+        {"match": [{"not": [suspended, retired]}], "handle": [gate]},
+        *deliver({"handle_response": [{"routes": held}]}),
+    ]
+    return [{"match": [_WRITE], "handle": [subroute(routes)]}]
+
+
+def _question(route: Route, verb: str, settings: DeliverySettings, timeout: float, then: list[Json]) -> Json:
+    """Return a handler that asks the current active host until it answers. It sends nothing of the client's request."""
+    name = upstream_name(barrier_group(route.app), BARRIER_PORT)
+    patience = max(route.timeout, _MIN_PATIENCE)
+    return {
+        "handler": "reverse_proxy",
+        "dynamic_upstreams": dns_source(name, BARRIER_PORT, settings),
+        "rewrite": {"method": "GET", "uri": f"/{route.app}/{verb}?"},
+        "headers": {"request": {"delete": ["**"]}},  # every name contains the empty text; 2.6.2 crashes on a single `*`
+        "load_balancing": {"try_duration": duration(patience), "try_interval": duration(POLL_INTERVAL)},
+        "transport": {
+            "protocol": "http",
+            "versions": ["1.1"],
+            "dial_timeout": duration(settings.dial_timeout),
+            "response_header_timeout": duration(timeout),
+            "keep_alive": {"idle_timeout": "60s", "max_idle_conns_per_host": 64},
+            "compression": False,
+        },
+        "handle_response": [{"routes": then}],
+    }
