@@ -66,7 +66,9 @@ def test_only_managers_get_the_master_key() -> None:
     assert holders == {(host.name, "0600", True) for host in CLUSTER.hosts_with_role("manager")}
 
 
-@pytest.mark.parametrize(("name", "ports"), [("m1", {"870", "875"}), ("w1", {"874", "876"}), ("lb1", {"871", "872", "874"})])
+@pytest.mark.parametrize(
+    ("name", "ports"), [("m1", {"870", "875"}), ("w1", {"874", "876", "877"}), ("lb1", {"871", "872", "874"})]
+)
 @pytest.mark.parametrize("kind", ["nft", "ufw", "mesh-only", "coexist"])
 def test_every_kind_of_firewall_opens_the_ports_on_the_mesh(name: str, ports: set[str], kind: str) -> None:
     chains = [UnmanagedChain("iptables", "INPUT")] if kind == "coexist" else []

@@ -26,5 +26,6 @@ def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
         "nexus-netns@",
         "nexus-peer@",
         "nexus-standby-receiver",
+        "nexus-standby-barrier",
         "nexus-backup-server",
     }

@@ -318,7 +318,11 @@ def test_coexist_rules_allow_same_traffic_as_managed_rules(name: str) -> None:
     """SSH is the exception: it gets no rule."""
     lines = coexist_rules(name, IPTABLES, NFT_CHAIN)
     assert lines[:2] == ["into iptables INPUT", "into nft inet mine in"]
-    ports = [*{"m1": ["875"], "w1": ["874", "876"], "lb1": ["874"]}.get(name, ["874", "875", "876"]), "8300", "8301"]
+    ports = [
+        *{"m1": ["875"], "w1": ["874", "876", "877"], "lb1": ["874"]}.get(name, ["874", "875", "876", "877"]),
+        "8300",
+        "8301",
+    ]
     by_port = [x for x in lines if x.endswith("-j nexus-ops-from")]
     assert by_port == [
         *(f"iptables -A nexus-ops -p tcp --dport {port} -j nexus-ops-from" for port in ports),

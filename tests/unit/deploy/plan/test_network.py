@@ -13,6 +13,7 @@ from fabfile.deploy.plan.network import links_to_test, network_only_plan
 from fabfile.facts.addresses import HostAddress
 from fabfile.facts.model import Facts
 from fabfile.facts.paths import (
+    BARRIER_SOCKET,
     DELIVERY_UNIT,
     FILES_SOCKET,
     FIREWALL_PATHS,
@@ -149,7 +150,13 @@ def test_network_pass_reaches_the_desired_generation_if_nothing_else_differs(
     if desired is MOVED:
         assert (part.desired.id, rest.is_empty) == (whole.desired.id, True)
     else:  # the units for delivery depend on which hosts exist
-        assert {unit.name for unit in rest.units} <= {DELIVERY_UNIT, FILES_SOCKET, PEER_SOCKET, STANDBY_SOCKET}
+        assert {unit.name for unit in rest.units} <= {
+            DELIVERY_UNIT,
+            FILES_SOCKET,
+            PEER_SOCKET,
+            STANDBY_SOCKET,
+            BARRIER_SOCKET,
+        }
 
 
 def test_network_pass_leaves_other_changes_to_the_waves() -> None:

@@ -25,6 +25,7 @@ from fabfile.facts.identity import consul_address
 from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import Facts, Route
 from fabfile.facts.paths import (
+    BARRIER_SOCKET,
     CONSUL_CONFIG_FILE,
     DELIVERY_UNIT,
     FILES_SOCKET,
@@ -137,6 +138,7 @@ def test_second_host_leaves_address_and_consul_of_the_first_alone(site: Site, ho
         FILES_SOCKET: UnitAction.START,
         DELIVERY_UNIT: UnitAction.START,
         STANDBY_SOCKET: UnitAction.START,
+        BARRIER_SOCKET: UnitAction.START,
     }
     assert plan.new_links == {"m1": {new}, new: {"m1"}}
 
