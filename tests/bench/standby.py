@@ -1,4 +1,4 @@
-"""bench.standby: the age of a standby's copy, its cost for a database, its cost while idle, and its failover."""
+"""bench.standby: the age of a standby's copy, its cost for writes, for a database and while idle, and its failover."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.bench.harness import machine
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.report import format_number, goal_line, table
 from tests.bench.lab.replace import new_lab
+from tests.bench.standby_writes import IMAGE, NOTES, SECTORS_WRITTEN, measure_writes
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.postgres import Postgres
 from tests.e2e.support.standby import DIRECTORY, SECONDS, VOLUMES, Site, uploading
 
 _FILES, _FILE_SIZE = 100_000, 10_000
 _SAMPLE_PERIOD = 30.0  # seconds, for the age and for the idle cost
-_IMAGE = f"{DIRECTORY}/.standby/default"
 _FILL = f"""
 import os
 for number in range({_FILES}):
@@ -48,7 +48,7 @@ _NOTES = f"""
   machine's cores and disk, so the standby's work slows down the active host.
 - The idle cost is that of the agent, its programs and the receiver, on both hosts together.
 - The failover runs once. The active host is the primary, and is powered off during uploads through every load balancer.
-"""
+{NOTES}"""
 
 
 def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], bool]:
@@ -58,6 +58,8 @@ def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], 
             active, standby = _deploy(lab, clouds=clouds)
             progress("bench.standby: measuring the age of the copy")
             ages = _measure_ages(lab, active, standby)
+            progress("bench.standby: comparing writes with `standby: async`")
+            write_rows, write_goals = measure_writes(Site(lab), runs, clouds=clouds)
             progress("bench.standby: measuring the idle cost")
             percent, written = _measure_idle(lab, active, standby)
             progress("bench.standby: comparing MariaDB with a plain volume")
@@ -72,7 +74,8 @@ def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], 
         ["idle", "percent of a core", format_number(percent)],
         ["idle", "bytes written", str(written)],
         ["failover", "pause, seconds", format_number(pause)],
-        ["failover", "age of the oldest lost write, seconds", format_number(lost)],
+        ["failover", "acknowledged writes that are lost", str(lost)],
+        *write_rows,
     ]
     for number, (plain, with_standby) in enumerate(rates, 1):
         label = f"round {number}: {with_standby:.0f} and {plain:.0f} commits per s"
@@ -83,9 +86,11 @@ def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], 
         goal_line("the copy's maximum age, in seconds", 10, max(ages), more_is_better=False),
         goal_line("the idle cost, in percent of a core", 1, percent, more_is_better=False),
         goal_line("the bytes written while idle", 0, written, more_is_better=False),
+        goal_line("the acknowledged writes that the failover loses", 0, lost, more_is_better=False),
+        *write_goals,
     ]
     parts = [f"{machine.size()}.\n", table(("what", "measure", "result"), rows), "".join(f"{g.rstrip()}\n" for g in goals)]
-    return [*parts, _NOTES], max(ages) <= 10 and percent <= 1 and not written and pause <= pause_goal
+    return [*parts, _NOTES], not any("MISSED" in goal for goal in goals)
 
 
 def _deploy(lab: Lab, *, clouds: bool) -> tuple[str, str]:
@@ -104,7 +109,7 @@ def _deploy(lab: Lab, *, clouds: bool) -> tuple[str, str]:
 
 
 def _read_age(lab: Lab, standby: str) -> float:
-    return float(time.time() - json.loads(lab.run(standby, f"cat {_IMAGE}/mnt/state.json"))["copy"]["at"])
+    return float(time.time() - json.loads(lab.run(standby, f"cat {IMAGE}/mnt/state.json"))["copy"]["at"])
 
 
 def _measure_ages(lab: Lab, active: str, standby: str) -> list[float]:
@@ -126,8 +131,7 @@ def _read_counters(lab: Lab, hosts: tuple[str, str]) -> tuple[float, int]:
     """Return the CPU seconds of the standby's processes with their children, and the bytes written to the images."""
     ticks = "awk '{ sum += $14 + $15 + $16 + $17 } END { print sum }'"
     processes = f"for pid in $(pgrep -f 'pyz (standby-agen[t]|receive-standb[y])'); do cat /proc/$pid/stat; done | {ticks}"
-    sectors = f"awk '{{ print $7 }}' /sys/block/$(basename $(findmnt -nvo SOURCE {_IMAGE}/mnt))/stat"
-    return sum(int(lab.run(h, processes)) for h in hosts) / 100, 512 * sum(int(lab.run(h, sectors)) for h in hosts)
+    return sum(int(lab.run(h, processes)) for h in hosts) / 100, 512 * sum(int(lab.run(h, SECTORS_WRITTEN)) for h in hosts)
 
 
 def _measure_idle(lab: Lab, active: str, standby: str) -> tuple[float, int]:
@@ -155,14 +159,12 @@ def _measure_mariadb(lab: Lab, host: str, runs: int) -> list[tuple[float, float]
     return rounds
 
 
-def _measure_failover(lab: Lab, active: str, standby: str) -> tuple[float, float]:
-    """Return the pause of the uploads, and the age of the oldest one that is lost, in seconds."""
+def _measure_failover(lab: Lab, active: str, standby: str) -> tuple[float, int]:
+    """Return the pause of the uploads in seconds, and the number of acknowledged ones that are lost."""
     site = Site(lab)
     lab.inv("host.promote", active, "--yes")  # it may be the primary already
     with uploading() as uploads:
         eventually(lambda: site.standby()["can_take_over"] and _read_age(lab, standby) < 5, SECONDS)
-        time.sleep(4)  # until just before the next copy
-        fault_at = time.monotonic()
         Postgres(lab).power.power_off(active)
         lab.eventually(standby, "systemctl is-active nexus-svc-web", SECONDS)
-    return uploads.longest_pause, uploads.oldest(uploads.acknowledged.keys() - site.stored(standby, *VOLUMES), fault_at)
+    return uploads.longest_pause, len(uploads.acknowledged.keys() - site.stored(standby, *VOLUMES))

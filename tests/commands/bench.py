@@ -223,9 +223,7 @@ def postgres(
         raise Exit(code=1)
 
 
-@command(
-    help={**_HELP, "runs": "number of rounds with MariaDB (default: 2)", "clouds": "use the lab with three clouds instead"}
-)
+@command(help={**_HELP, "runs": "rounds of each comparison (default: 2)", "clouds": "use the lab with three clouds instead"})
 def standby(
     c: Context, runs: int = 2, clouds: bool = False, report: str = "", yes: bool = False, debug: bool = False
 ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -78,10 +78,6 @@ class Uploads:
         """The most seconds between two acknowledgements."""
         return max(after - before for before, after in pairwise(sorted(self.acknowledged.values())))
 
-    def oldest(self, numbers: Iterable[int], at: float) -> float:
-        """Return how many seconds before `at` the first of these uploads was acknowledged, or 0 if there is none."""
-        return max((at - self.acknowledged[number] for number in numbers), default=0)
-
     def wait_for_more(self) -> None:
         goal = len(self.acknowledged) + 20
         eventually(lambda: len(self.acknowledged) >= goal, SECONDS)
@@ -141,6 +137,9 @@ class Site:
         inventory = yaml.safe_load(self.lab.inventory.read_text())
         hosts = {name: inventory["hosts"][name] | {"roles": ["manager", "worker", "loadbalancer"]} for name in names}
         self.lab.inventory.write_text(json.dumps(inventory | {"hosts": hosts, "backups": {"near": {"host": names[0]}}}))
+
+    def servers(self) -> list[str]:
+        return list(yaml.safe_load(self.lab.inventory.read_text())["hosts"])
 
     def configure(self, *, standby: bool | str = True, **others: Mapping[str, Any]) -> None:
         """Write services.yml."""
