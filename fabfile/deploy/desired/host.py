@@ -145,8 +145,8 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
     if host.has_role("worker"):
         parts.append(_slice_manifest(context.allocatable_mb.get(host.name)))
-        if context.cluster.has_mesh:
-            parts.append(standby_manifest(context.cluster, address.mesh))
+        # Also without a mesh: the last host of a cluster that has shrunk can still have its volumes in an image.
+        parts.append(standby_manifest(context.cluster, address.mesh))
     return Manifest(
         tuple(a for p in parts for a in p.accounts),
         tuple(dict.fromkeys(d for p in parts for d in p.directories)),

@@ -25,7 +25,6 @@ from fabfile.facts.identity import consul_address
 from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import Facts, Route
 from fabfile.facts.paths import (
-    BARRIER_SOCKET,
     CONSUL_CONFIG_FILE,
     DELIVERY_UNIT,
     FILES_SOCKET,
@@ -34,7 +33,6 @@ from fabfile.facts.paths import (
     MESH_PEERS_FILE,
     MESH_UNIT,
     NETWORK_UNIT,
-    STANDBY_SOCKET,
 )
 from fabfile.network.peers import Peer, deployed_peers
 from fabfile.network.timing import Distance
@@ -137,8 +135,6 @@ def test_second_host_leaves_address_and_consul_of_the_first_alone(site: Site, ho
         MESH_UNIT: UnitAction.START,
         FILES_SOCKET: UnitAction.START,
         DELIVERY_UNIT: UnitAction.START,
-        STANDBY_SOCKET: UnitAction.START,
-        BARRIER_SOCKET: UnitAction.START,
     }
     assert plan.new_links == {"m1": {new}, new: {"m1"}}
 
