@@ -215,6 +215,8 @@ class Publisher:
 
     def _update_upstreams(self, desired: BalancerInput, routes: Sequence[Route], now: float) -> None:
         before, self._upstreams = self._upstreams, {}
+        if any(self._barriers.get(app, address) != address for app, address in desired.barriers.items()):
+            self._held_at = now  # writes are waiting to ask the new active host
         self._barriers, self._known_barriers = desired.barriers, {**self._known_barriers, **desired.barriers}
         for group, (service, route) in upstream_groups(routes).items():
             last = before.get(group) or Upstreams(empty_since=now if group in desired.held else None)

@@ -10,7 +10,7 @@ from ..common.consul import KvSnapshot, encode_value
 from ..common.runtime import format_utc
 from ..protocol import keys, volumes
 from ..protocol.codec import to_data
-from ..protocol.failover import FailoverState, LeaseReport, may_promote, next_state
+from ..protocol.failover import STILL_HEARD, FailoverState, LeaseReport, may_promote, next_state
 from ..protocol.leadership import Event, EventKind
 from ..protocol.network import Barrier, ClusterHost
 from ..protocol.spec import ServiceSpec
@@ -101,8 +101,10 @@ def list_barriers(values: KvSnapshot, answering: Collection[str], offline: Colle
 def _is_takeover_expected(app: str, record: StandbyRecord, values: KvSnapshot) -> bool:
     state = values.get(FailoverState, keys.failover_key(app)) or FailoverState()
     answer = values.get(LeaseReport, keys.lease_report_key(record.standby, app))
-    is_refused = answer and answer.obstacle and (answer.generation, answer.round) == (state.generation, state.round)
-    return bool(record.standby and state.generation == record.generation and state.promoting and not is_refused)
+    is_answered = answer and (answer.generation, answer.round) == (state.generation, state.round)
+    is_refused = answer and is_answered and answer.obstacle not in ("", STILL_HEARD)
+    is_possible = record.standby and state.generation == record.generation and state.in_sync and not state.blocker
+    return bool(is_possible and not is_refused)
 
 
 def _generation(record: StandbyRecord, state: FailoverState, request: LeaseReport | None) -> int:

@@ -19,6 +19,11 @@ _PATIENCE = 9.0  # seconds; less than an asker waits
 _POLL_INTERVAL = 0.1  # seconds between checks for a release
 
 
+def has_volumes(image: Image) -> bool:
+    """Return whether the image is mounted and has volumes. Otherwise, nothing on this host can write to one."""
+    return (image.root / "state.json").exists() and bool(image.read_state().record.volumes)
+
+
 def is_ready(image: Image, host: str) -> bool:
     """Return whether `host`, which is this host, is the active one and has a lease. Raises OSError."""
     return image.read_state().record.active == host and promises.read_deadline(image) > now()

@@ -19,6 +19,7 @@ from socketserver import StreamRequestHandler
 from typing import Any
 
 from ..common.notify import notify
+from ..common.runtime import now
 from ..common.tcp_server import LimitedServer
 from ..protocol.standby import INTACT_HEADER
 from . import barrier
@@ -27,16 +28,17 @@ from .image import WORKER_SETTINGS, Image
 _REQUEST = re.compile(rb"GET /([\w-]+)/(ready|confirm)\?? HTTP/1\.1\r\n")
 _MAX_LINE = 1024  # bytes
 _MAX_CONNECTIONS = 512  # per host; each question that is waiting has one
+_MOUNT_TIME = 60.0  # seconds for which writes wait for an image after a boot
 _CHECK_INTERVAL = 0.5  # seconds
 
 
 class BarrierHandler(StreamRequestHandler):
-    """One connection to `host`, which is this host."""
+    """One connection to `host`, which is this host. `started_at` is when the server started."""
 
     timeout = 120  # seconds; longer than Caddy keeps an idle connection
 
-    def __init__(self, host: str, open_image: Callable[[str], Image], *arguments: Any) -> None:
-        self._host, self._open_image = host, open_image
+    def __init__(self, host: str, open_image: Callable[[str], Image], started_at: float, *arguments: Any) -> None:
+        self._host, self._open_image, self._started_at = host, open_image, started_at
         super().__init__(*arguments)
 
     def handle(self) -> None:
@@ -51,6 +53,9 @@ class BarrierHandler(StreamRequestHandler):
         while self.rfile.readline(_MAX_LINE).strip():
             pass
         image = self._open_image(request[1].decode())
+        # An image that cannot be mounted, or has been given up, must not block the application's other services.
+        if (running_for := now() - self._started_at) > _MOUNT_TIME and not barrier.has_volumes(image):
+            return running_for
         if request[2] == b"confirm":
             return barrier.confirm_writes(image, self._host)
         return 0 if barrier.is_ready(image, self._host) else None
@@ -59,7 +64,7 @@ class BarrierHandler(StreamRequestHandler):
 def main() -> int:
     """Serve the listening socket on stdin until the agents change. The next connection starts it again."""
     host, program = json.loads(Path(WORKER_SETTINGS).read_bytes())["host"], os.stat(sys.argv[0])
-    server = LimitedServer(socket.socket(fileno=0), partial(BarrierHandler, host, Image), _MAX_CONNECTIONS)
+    server = LimitedServer(socket.socket(fileno=0), partial(BarrierHandler, host, Image, now()), _MAX_CONNECTIONS)
     server.timeout = _CHECK_INTERVAL
     while os.path.samestat(program, os.stat(sys.argv[0])):
         notify("WATCHDOG=1")

@@ -62,7 +62,7 @@ def test_commands_end_only_when_the_standby_has_their_writes(site: Site) -> None
     services.write_text(yaml.safe_dump(file))
     lab.run(active, "systemctl stop nexus-standby-barrier.socket")
     with ThreadPoolExecutor(1) as pool:
-        deploy = pool.submit(lab.inv_ok, "deploy", "--yes", timeout=SECONDS)
+        deploy = pool.submit(lab.inv_ok, "service.deploy", "--yes", timeout=SECONDS)
         lab.eventually(active, f"test -e {DIRECTORY}/media/migrated")
         time.sleep(_ROLLOUT_TIME)
         was_done = deploy.done()

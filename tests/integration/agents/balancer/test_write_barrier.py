@@ -104,7 +104,7 @@ class Site:
         return future
 
     @contextmanager
-    def barrier(self, host):
+    def barrier(self, host, running_for=0):
         questions, connections = self.questions, []
 
         class Handler(BarrierHandler):
@@ -113,7 +113,7 @@ class Site:
                 questions.append(self.rfile.peek())
                 return super()._answer()
 
-        handler = partial(Handler, host, lambda app: replace(self.images[host], app=app))
+        handler = partial(Handler, host, lambda app: replace(self.images[host], app=app), now() - running_for)
         with LimitedServer((ADDRESSES[host], self.port), handler, 100) as server:
             Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
             try:
@@ -254,3 +254,18 @@ def test_configuration_of_a_retired_barrier_asks_nothing(site, monkeypatch):
     monkeypatch.setattr(site.balancer.publisher, "_should_postpone", lambda *_: True)
     site.balancer.publisher.publish(BalancerInput(ROUTES, {r.service: {site.instance: True} for r in ROUTES}), now())
     assert site.request().status == 200
+
+
+def test_image_that_stays_unmounted_stops_blocking_writes(site):
+    (site.images["a"].root / "state.json").unlink()
+    with site.barrier("a"):
+        assert (site.request().status, handled) == (503, [])
+    with site.barrier("a", running_for=61):
+        assert site.request().status == 200
+
+
+def test_write_that_waits_while_its_volume_loses_the_standby_is_confirmed(site):
+    with site.barrier("a", running_for=61):
+        future = site.held_request()
+        site.apply(StandbyRecord(generation=2))
+        assert future.result().status == 200
