@@ -218,8 +218,19 @@ GUARANTEES: Mapping[str, Guarantee] = {
             "and with `standby: true` none whose response has waited for the standby; "
             "a host that resumes from a pause can briefly write to its old copy",
             checked_by=(),
-            invariants=("check_only_active_host_writes", "check_takeover_reports_lost_writes"),
-            mutants=("standby takes over before the lease has ended", "watchdog does not expire with the lease"),
+            invariants=(
+                "check_only_active_host_writes",
+                "check_takeover_reports_lost_writes",
+                "check_acknowledged_writes_survive",
+            ),
+            mutants=(
+                "standby takes over before the lease has ended",
+                "watchdog does not expire with the lease",
+                "host is in sync before it has copied what it acknowledged alone",
+                "takeover sets no cutoff",
+                "barrier confirms a write from before a reboot",
+                "host that runs alone confirms without a sync",
+            ),
             drills=("lose-volume-host",),
         ),
         Guarantee(

@@ -17,15 +17,18 @@ from greenlet import getcurrent
 from fabfile.common.resources import RESOURCES_DIR
 from nexus_agents.orchestrator.mesh_probes import PROBE_TIMEOUT
 from nexus_agents.protocol.network import INSTANCE_OCTETS, service_numbers
+from nexus_agents.protocol.standby import QUESTION_TIMEOUT
 from nexus_agents.worker.systemd import UNFINISHED, effective_state
 from tests.sim.fakes.caddy import REJECTED_DOMAIN
 
 from .fakes import dataplane, release_units, runtime, systemd
+from .observed import saved_table
 from .scheduler import TIMED_OUT
 from .services import address
 
 PACKAGE_NAME = "simulated_agents"
 INSTANCE_ADDRESSES, SERVICE_ADDRESSES = 8, 9  # per host and per cluster; so few that they are reused, and can run out
+_STANDBY_MODULES = ("barrier", "image", "lease", "promises", "receiver", "roles", "sender")
 
 
 def _log(text: str) -> None:
@@ -79,7 +82,7 @@ def _load() -> SimpleNamespace:
         watch=_import("common.watch"),
         codec=_import("protocol.codec"),
         standby=_import("protocol.standby"),
-        **{name: _import(f"standby.{name}") for name in ("image", "lease", "promises", "receiver", "roles", "sender")},
+        **{name: _import(f"standby.{name}") for name in _STANDBY_MODULES},
     )
 
 
@@ -162,6 +165,25 @@ def _store() -> Any:
     return process.machine.agents[process.name].store
 
 
+def _host() -> Any:
+    return runtime.current_process().machine
+
+
+def _wait_for_cycle(image: Any, after: float, timeout: float) -> None:
+    """Replace `cycles.wait_for_cycle`."""
+    _host().store_of(image.app).copy_unit.wait_for_cycle(after, timeout)
+
+
+def _sync(root: object) -> None:
+    """Replace `btrfs.sync`."""
+    next(store for store in _host().stores.values() if store.image.root == root).sync()
+
+
+def _ask_barrier(target: str, app: str) -> Any:
+    """Replace `barrier_client._ask`."""
+    return _host().agents["clients"].ask_once(target, app, "confirm", QUESTION_TIMEOUT)
+
+
 loaded = _load()
 _patch(loaded.probes, "probe", _probe)
 _patch(loaded.orchestrator, "host_responds", _host_responds)
@@ -190,3 +212,11 @@ _patch(loaded.lease.LeaseAgent, "_stop_writers", lambda self: _store().enforce()
 _patch(loaded.receiver, "Channel", lambda connection: connection)
 _patch(loaded.image.Image, "has_snapshot", lambda self, snapshot: True)
 _patch(_import("standby.contents"), "list_volumes", lambda subvolume: {_store().pair.volume})
+_patch(loaded.image.Image, "delete_snapshots", lambda self, keep: None)
+_patch(_import("standby.btrfs"), "sync", _sync)
+_patch(loaded.lease, "wait_for_cycle", _wait_for_cycle)
+_patch(loaded.barrier, "wait_for_cycle", _wait_for_cycle)
+_patch(loaded.barrier, "_POLL_INTERVAL", 0.5)  # polling would dominate the cost of a run
+# The barrier's HTTP connections are modeled in barrier.py.
+_patch(_import("worker.barrier_client"), "_read_table", lambda: saved_table(_host().disk))
+_patch(_import("worker.barrier_client"), "_ask", _ask_barrier)

@@ -37,6 +37,7 @@ class Totals:
     elapsed: float = 0.0  # wall-clock seconds
     elections: int = 0
     takeovers: int = 0
+    acknowledged: int = 0  # writes to standby volumes
     faults: int = 0
     writes: int = 0
 
@@ -45,6 +46,7 @@ class Totals:
         self.seconds += result.seconds
         self.elections += result.elections
         self.takeovers += result.takeovers
+        self.acknowledged += result.acknowledged
         self.faults += result.injected
         self.writes += result.writes
 

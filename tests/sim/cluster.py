@@ -16,6 +16,7 @@ from tests.sim.consul_model.store import NODE_CHECK, Store
 from tests.sim.fakes.caddy import FakeCaddy
 
 from . import standby
+from .barrier import Clients
 from .faults import Trap
 from .hosts import AgentUnit, Host
 from .network import Network
@@ -29,11 +30,12 @@ class Cluster:
 
     Attributes:
         observe: Called with an event name and its detail as the run proceeds. The events are "commit", "orchestrator",
-            "worker", "balancer", "start", "stop", "route", "reload" and "write".
+            "worker", "balancer", "start", "stop", "route", "reload", "write", "acknowledge" and "revert".
         timeline: (time, source, text) of everything that was logged.
         faults: Number of faults injected so far.
         pairs: The applications with standby volumes.
         write_times: When each write to a standby volume was made, by its number.
+        acknowledged: The numbers of the writes whose responses have reached their clients.
         disturbed_until: When the last fault so far ends, other than a drain or a pause of placement.
     """
 
@@ -53,6 +55,7 @@ class Cluster:
         self.faults = 0
         self.pairs, self.disturbed_until = pairs, 0.0
         self.write_times: list[float] = []
+        self.acknowledged: dict[Pair, set[int]] = {pair: set() for pair in pairs}
         self.traps: list[Trap] = []
         self.snapshot: Store | None = None
         self.network = Network(self.scheduler)
@@ -108,6 +111,8 @@ class Cluster:
         for name in (*MANAGERS, *WORKERS, *(h for h in self.hosts if h == BALANCER)):
             self.submit("check", (name, NODE_CHECK, "passing", ""))
         self.operator.write(keys.DESIRED_HOSTS, desired_hosts(BALANCER in self.hosts))
+        for name in WORKERS if self.pairs else ():
+            Clients(self.hosts[name])
         for pair in self.pairs:
             for name in pair.record.hosts:
                 standby.Store(self.hosts[name], pair)

@@ -100,6 +100,9 @@ class Host(Machine):
         """Return the instance that runs at an address, or "". Only one service uses the host network."""
         return next((n for n, unit in self.units.items() if unit.has_process and self.address_of(n) == target), "")
 
+    def store_of(self, app: str) -> Store:
+        return next(store for store in self.stores.values() if store.pair.app == app)
+
     def inactive_volumes(self, volumes: Iterable[str]) -> list[str]:
         """Return the standby volumes among `volumes` with which no service may start now."""
         return [name for name in sorted(volumes) if name in self.stores and not self.stores[name].may_start()]
@@ -145,6 +148,8 @@ class Host(Machine):
         self.reboot()
         self.powered_on = True
         self.consul.start()
+        for store in self.stores.values():
+            store.systemd.spawn(store.mount)
         if self.caddy is not None:
             self.caddy.files.clear()
             self.scheduler.after(1.0, self.caddy.start)

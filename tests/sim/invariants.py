@@ -29,6 +29,7 @@ from .services import (
     TTL_SERVICE,
     WORKER_MB,
     WORKERS,
+    Pair,
     domain,
 )
 from .standby import LEASE, Store
@@ -548,6 +549,18 @@ def check_takeover_reports_lost_writes(history: History, commit: Any) -> str | N
     return None
 
 
+def check_acknowledged_writes_survive(history: History, pair: Pair) -> str | None:
+    """Check that the active host has every acknowledged write: after each response, promotion and reboot."""
+    cluster = history.cluster
+    active = cluster.raft.committed_state.kv[keys.standby_key(pair.app)].decoded()["active"]
+    store = cluster.hosts[active].stores[pair.volume]
+    if lost := cluster.acknowledged[pair].difference(store.copy if store.live is None else store.live):
+        return (
+            f"{active} lacks the acknowledged write {min(lost)} to {pair.volume}, from {cluster.write_times[min(lost)]:.3f}"
+        )
+    return None
+
+
 def check_no_lease_for_drained_standby(history: History, store: Store) -> str | None:
     cluster, record = history.cluster, _record(history, store)
     if (drained_at := history.drained.get(record["standby"])) is None or cluster.traps:
@@ -587,6 +600,10 @@ CHECKERS: Mapping[str, tuple[tuple[str, Checker], ...]] = {
     "P14": (("end", check_replicas_are_spread),),
     "P15": (("commit", check_rollout_keeps_healthy_count), ("end", check_restart_ends)),
     "P16": (("start", check_instances_fit_in_memory),),
-    "P17": (("write", check_only_active_host_writes), ("commit", check_takeover_reports_lost_writes)),
+    "P17": (
+        ("write", check_only_active_host_writes),
+        ("commit", check_takeover_reports_lost_writes),
+        *((event, check_acknowledged_writes_survive) for event in ("acknowledge", "revert")),
+    ),
     "P18": (("end", check_standby_services_ready), ("write", check_no_lease_for_drained_standby)),
 }

@@ -108,6 +108,21 @@ TAKEOVER = (
 )
 # The active host is down for long enough that a standby would take over.
 ACTIVE_HOST_DIES = (Fault(12.0, "power-off-worker", "w1", 40.0),)
+# w1 runs alone during a pause, and acknowledges a write that it does not copy. It binds itself again, and then dies.
+DIES_AFTER_BINDING = (
+    Fault(14.0, "pause-placement", "w1", 10.0),
+    Fault(20.0, "stall-copying", "w1", 20.0),
+    Fault(21.0, "send-writes", "w3"),
+    Fault(28.0, "power-off-worker", "w1", 45.0),
+)
+
+
+def _dies_after_write(seconds: float) -> tuple[Fault, ...]:
+    """Return a schedule in which w1 is powered off for `seconds`, just after a write that it does not copy."""
+    write = Fault(19.0, "stall-copying", "w1", 5.0), Fault(20.0, "send-writes", "w3")
+    return *write, Fault(21.0, "power-off-worker", "w1", seconds)
+
+
 MUTANTS = (
     Mutant(
         "no fence",
@@ -389,6 +404,50 @@ MUTANTS = (
         pairs=FITTING,
     ),
     Mutant(
+        "host is in sync before it has copied what it acknowledged alone",
+        "protocol.failover",
+        "ActiveLease.report",
+        " or now - lag < self.bound_at",
+        "",
+        ("P17",),
+        workers=True,
+        faults=DIES_AFTER_BINDING,
+        pairs=FITTING,
+    ),
+    Mutant(
+        "takeover sets no cutoff",
+        "standby.roles",
+        "plan_transition",
+        "promotes and (record.retains_copies or has_missed_one)",
+        "False",
+        ("P17",),
+        workers=True,
+        faults=_dies_after_write(45.0),
+        pairs=FITTING,
+    ),
+    Mutant(
+        "barrier confirms a write from before a reboot",
+        "standby.image",
+        "Image.read_cutoff",
+        'self.read_runtime_time("cutoff")',
+        "-1e6",
+        ("P17",),
+        workers=True,
+        faults=_dies_after_write(3.0),
+        pairs=FITTING,
+    ),
+    Mutant(
+        "host that runs alone confirms without a sync",
+        "standby.barrier",
+        "confirm_writes",
+        "btrfs.sync(image.root)",
+        "pass",
+        ("P17",),
+        workers=True,
+        faults=(Fault(14.0, "pause-placement", "w1", 10.0), *_dies_after_write(3.0)),
+        pairs=FITTING,
+    ),
+    Mutant(
         "standby without the memory takes over",
         "orchestrator.volume_failover",
         "find_obstacle",
@@ -414,7 +473,7 @@ MUTANTS = (
         "active host keeps its lease despite an obstacle",
         "protocol.failover",
         "ActiveLease.report",
-        " and not self.is_blocked",
+        "self.is_blocked or ",
         "",
         ("P18",),
         workers=True,

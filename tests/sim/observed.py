@@ -1,10 +1,11 @@
-"""Read the cluster network from Consul's committed state."""
+"""Read the cluster network from Consul's committed state, or from a host's disk."""
 
 from __future__ import annotations
 
 import base64
 import json
 from functools import lru_cache
+from pathlib import Path
 from typing import Any
 
 from nexus_agents.common.network_state import NetworkState
@@ -31,6 +32,16 @@ def network_state(store: Store) -> NetworkState | None:
         health={host: values[keys.health_key(host)] for host in WORKERS if keys.health_key(host) in values},
         live_hosts=tuple(host for host in WORKERS if store.checks[host, NODE_CHECK].status == "passing"),
     )
+
+
+@lru_cache(maxsize=16)
+def _table(content: bytes) -> NetworkTable:
+    return decode(NetworkState, content).table
+
+
+def saved_table(disk: Path) -> NetworkTable | None:
+    """Return the table that a host's router has stored, however stale."""
+    return _table(file.read_bytes()) if (file := disk / "network.json").exists() else None
 
 
 @lru_cache(maxsize=16)

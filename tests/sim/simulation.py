@@ -41,6 +41,7 @@ class RunResult:
     elections: int = 0
     writes: int = 0
     takeovers: int = 0
+    acknowledged: int = 0
     steps: int = 0
     violations: list[tuple[str, str]] = field(default_factory=list)
     timeline: list[tuple[float, str, str]] = field(default_factory=list)
@@ -116,6 +117,7 @@ def run(
     result.injected, result.writes = cluster.faults, len(history.writes)
     result.elections = sum(a["kind"] == "elected" for a in history.writes)
     result.takeovers = sum(a["kind"] == EventKind.PROMOTED for a in history.writes)
+    result.acknowledged = sum(map(len, cluster.acknowledged.values()))
     for at, process, error in cluster.scheduler.crashes:
         result.violations.append(("P0", f"{process} crashed at {at:.3f}: {error!r}"))
     return result

@@ -1,14 +1,16 @@
 """The standby volumes of a simulated host.
 
-The lease agent, the receiver's side of a lease, the promises and `plan_transition` are the real code, on real files. This
-module models the rest: btrfs and the agent that copies, standby-lease.sh, and systemd's watchdog and timer. The data is a
-sequence of numbered writes.
+The lease agent, the receiver's side of a lease, the promises, the sender's status and `plan_transition` are the real code,
+on real files. This module models the rest: btrfs and the agent that copies, standby-lease.sh, and systemd's watchdog and
+timer. The data is a sequence of numbered writes.
 """
 
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from nexus_agents.protocol import keys
@@ -41,6 +43,7 @@ class Store:
 
     Attributes:
         live: The numbers of the writes in `live`, or None if the host has no such subvolume.
+        synced: Those of `live` that survive a power-off.
         copy: Those in the snapshot that both hosts had last.
     """
 
@@ -49,6 +52,7 @@ class Store:
         self.cluster: Cluster = host.cluster  # type: ignore[assignment]
         self.image = loaded.image.Image(pair.app, host.disk / "volumes", host.run / "standby")
         self.live: tuple[int, ...] | None = () if host.name == pair.active else None
+        self.synced = self.live
         self.copy: tuple[int, ...] = ()
         self.image.root.mkdir(parents=True)
         self.image.file.touch()
@@ -76,10 +80,31 @@ class Store:
         while True:
             runtime.sleep(WRITE_INTERVAL)
             if self.writers():
-                self.cluster.write_times.append(self.host.scheduler.now)
-                if self.live is not None:
-                    self.live += (len(self.cluster.write_times) - 1,)
-                self.cluster.observe("write", self)
+                self.write()
+
+    # btrfs
+
+    def write(self) -> int:
+        """Write without a sync, and return the write's number."""
+        number = len(self.cluster.write_times)
+        self.cluster.write_times.append(self.host.scheduler.now)
+        if self.live is not None:
+            self.live += (number,)
+        self.cluster.observe("write", self)
+        return number
+
+    def sync(self) -> None:
+        self.synced = self.live
+
+    def mount(self) -> None:
+        """Act like `Image.mount` after a power-off."""
+        self.image.write_cutoff()
+        self.revert(self.synced)
+
+    def revert(self, data: tuple[int, ...] | None) -> None:
+        """Replace `live` with older data."""
+        self.live = self.synced = data
+        self.cluster.observe("revert", self.pair)
 
     # standby-lease.sh
 
@@ -112,7 +137,12 @@ class Store:
         if (left := self.remaining()) is not None and left < math.inf:
             self.systemd.spawn(lambda: expire(left))
 
-    # The receiver's socket
+    # The receiver
+
+    def inherit_cutoff(self, record: Any, intact_for: float) -> None:
+        with suppress(PermissionError):
+            hosts = {"peer": address(record.active), "own": address(self.host.name)}
+            loaded.receiver._Transfer(self.image, record.generation, **hosts).inherit_cutoff(intact_for)
 
     def connect(self, record: Any, timeout: float) -> Channel:
         """Connect to the standby, and have its receiver serve the connection. Raises OSError."""
@@ -165,11 +195,26 @@ class CopyUnit(AgentUnit):
 
     def __init__(self, store: Store) -> None:
         super().__init__(store.host, f"standby@{store.pair.app}", {})
-        self.store = store
+        self.store, self._sender = store, None
+        self._due, self._has_ended = runtime.Event(), runtime.Event()
+
+    def wait_for_cycle(self, after: float, timeout: float) -> None:
+        """Act like `cycles.wait_for_cycle` and `StandbyAgent._on_request`."""
+        status = self._sender.status if self._sender else loaded.sender.SenderStatus()
+        if after > max(status.started_at, status.equal_since_boot) and not status.problem:
+            self._due.set()
+        if timeout:
+            self._has_ended.wait(timeout)
+
+    def _wake_all(self) -> None:
+        self._has_ended.set()
+        self._has_ended.clear()
 
     def _main(self) -> None:
         runtime.sleep(START_TIME)
-        due, path = runtime.Event(), f"/v1/kv/{keys.standby_key(self.store.pair.app)}"
+        due, path = self._due, f"/v1/kv/{keys.standby_key(self.store.pair.app)}"
+        sender = self._sender = loaded.sender.Sender(self.store.image, on_current=self._wake_all)
+        sender._copy = self._copy
 
         def on_record(entries: Any) -> None:
             data = loaded.consul.decode_entry(entries[0]) if entries else None
@@ -179,8 +224,8 @@ class CopyUnit(AgentUnit):
         loaded.watch.Watch(loaded.consul.Consul(""), path, on_record).start()
         while True:
             due.clear()
-            started, record = runtime.now(), self.store.image.read_state().record
-            has_failed = record.active == self.host.name and not self._copy(record)
+            started, state = runtime.now(), self.store.image.read_state()
+            has_failed = state.record.active == self.host.name and not sender.run_cycle(state)
             due.wait(RETRY_DELAY if has_failed else CYCLE - (runtime.now() - started))
 
     def _apply(self, record: Any) -> bool:
@@ -189,35 +234,36 @@ class CopyUnit(AgentUnit):
         if not (steps := loaded.roles.plan_transition(state, record, self.host.name, has_live=store.live is not None)):
             return False
         if steps.demotes:
-            store.live = None
+            store.live = store.synced = None
+        if steps.loses_writes:
+            store.image.write_cutoff()
         if steps.promotes:
-            store.live = store.copy
+            store.revert(store.copy)
         store.image.write_state(replace(state, record=record))
         self.host.journal(self.kind, f"generation {record.generation}: this host is {record.role_of(self.host.name)}")
         return True
 
-    def _copy(self, record: Any) -> bool:
-        """Make the standby's copy equal to `live` as it is now. Return False after a failure."""
+    def _copy(self, record: Any) -> Any:
+        """Replace `Sender._copy`: make the standby's copy equal to `live` as it is now. Raises OSError."""
         store, peer = self.store, self.store.cluster.hosts[record.standby].stores[self.store.pair.volume]
-        started, started_at, data = runtime.now(), runtime.wall_time(), store.live
+        started_at, data = runtime.wall_time(), store.live
 
         def is_accepted() -> bool:
             generations = {each.image.read_state().record.generation for each in (store, peer)}
             return is_linked(self.host, peer.host) and generations == {record.generation}
 
         if data is None or not is_accepted():
-            return False
+            raise OSError("the standby does not accept the copy")
+        peer.systemd.spawn(partial(peer.inherit_cutoff, record, runtime.now() - store.image.read_cutoff()))
+        store.sync()
         runtime.sleep(self.host.scheduler.rng.uniform(*TRANSFER_TIME))
         if not is_accepted():
-            return False
+            raise OSError("the transfer has failed")
         previous = peer.image.read_state().copy
         snapshot = loaded.standby.Snapshot(sequence=previous.sequence + 1 if previous else 1, token=16 * "0", at=started_at)
-        for each in (peer, store):
-            each.copy = data
-            each.image.write_state(replace(each.image.read_state(), copy=snapshot))
-        status = loaded.sender.SenderStatus(copy=snapshot, equal_since_boot=started, equal_generation=record.generation)
-        store.image.write_runtime_file("json", loaded.codec.encode(status))
-        return True
+        store.copy = peer.copy = data
+        peer.image.write_state(replace(peer.image.read_state(), copy=snapshot))
+        return snapshot
 
     def freeze(self, seconds: float) -> None:
         if self.alive and self.process:

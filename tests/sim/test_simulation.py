@@ -37,6 +37,7 @@ def test_invariants_hold(request: pytest.FixtureRequest, totals: Totals, simulat
             break
     assert totals.elections > totals.runs
     assert seconds or totals.takeovers, "SHORT_STANDBY_SEED no longer has a takeover"
+    assert seconds or totals.acknowledged, "no write has passed the barrier"
 
 
 def short_timeline(seed: int) -> str:

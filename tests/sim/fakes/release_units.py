@@ -11,13 +11,14 @@ from nexus_agents.worker.release_units import ReleaseRun, one_off_name
 
 from . import runtime
 
-__all__ = ["list_runs", "one_off_name", "remove_release", "start_failure_reason", "start_release"]
+__all__ = ["ReleaseRun", "list_runs", "one_off_name", "remove_release", "start_failure_reason", "start_release"]
 RUN_DURATION = 1.0  # seconds
 
 
 @dataclass(slots=True)
 class Release:
     run: str
+    started_at: float
     finished: bool = False
 
 
@@ -27,7 +28,9 @@ def _host() -> Any:
 
 def list_runs() -> dict[str, ReleaseRun]:
     return {
-        name: ReleaseRun(release.run, ReleaseState.DONE if release.finished else ReleaseState.RUNNING)
+        name: ReleaseRun(
+            release.run, ReleaseState.DONE if release.finished else ReleaseState.RUNNING, started_at=release.started_at
+        )
         for name, release in _host().releases.items()
     }
 
@@ -38,7 +41,7 @@ def start_failure_reason(service: str) -> str:
 
 def start_release(spec: ServiceSpec, run_id: str, host: str) -> None:
     machine, name = _host(), spec.name
-    release = machine.releases[name] = Release(run_id)
+    release = machine.releases[name] = Release(run_id, runtime.now())
     machine.journal("release", f"{name} {spec.revision} started")
 
     def end() -> None:
