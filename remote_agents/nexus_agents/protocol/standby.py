@@ -23,6 +23,7 @@ from .volumes import VOLUME_NAME
 STANDBY_PORT = 876  # on each worker's mesh address; privileged, like the other ports of the agents
 BARRIER_PORT = 877  # likewise
 INTACT_HEADER = "X-Nexus-Intact"  # in the barrier's response: the milliseconds since a write could last have been undone
+TAKEOVER_HEADER = "X-Nexus-Takeover"  # likewise: a number that changes with every takeover
 QUESTION_TIMEOUT = 10.0  # seconds after which a question to the barrier is repeated
 STANDBY_DIRECTORY = ".standby"  # in the volumes' directory, with one subdirectory per application
 LEASE_SCRIPT = "/usr/local/lib/nexus/standby-lease.sh"

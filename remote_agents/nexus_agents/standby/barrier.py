@@ -2,6 +2,9 @@
 
 A confirmation says for how long the volumes have been intact, which means that no write since then has been undone. The
 asker compares that with the age of its own write. Any delay of the answer only makes that write look older.
+
+A load balancer whose clock was stopped underestimates that age. It therefore also requires that the last takeover is
+the same before its write and after it.
 """
 
 from __future__ import annotations
@@ -22,6 +25,23 @@ _POLL_INTERVAL = 0.1  # seconds between checks for a release
 def has_volumes(image: Image) -> bool:
     """Return whether the image is mounted and has volumes. Otherwise, nothing on this host can write to one."""
     return (image.root / "state.json").exists() and bool(image.read_state().record.volumes)
+
+
+def answer(image: Image, host: str, *, confirms: bool) -> tuple[float, int] | None:
+    """Return the seconds for which the volumes have been intact and the last takeover, or None to make the asker retry.
+
+    Without `confirms`, the question is `is_ready`, and the seconds are 0. Raises OSError.
+    """
+    # The order makes a takeover that is applied in between cause a refusal.
+    if not confirms:
+        takeover = _identify_takeover(image)
+        return (0, takeover) if is_ready(image, host) else None
+    return None if (intact := confirm_writes(image, host)) is None else (intact, _identify_takeover(image))
+
+
+def _identify_takeover(image: Image) -> int:
+    takeover = image.read_state().record.takeover
+    return int(takeover.at) if takeover else 0
 
 
 def is_ready(image: Image, host: str) -> bool:

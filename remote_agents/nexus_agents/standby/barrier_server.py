@@ -21,7 +21,7 @@ from typing import Any
 from ..common.notify import notify
 from ..common.runtime import now
 from ..common.tcp_server import LimitedServer
-from ..protocol.standby import INTACT_HEADER
+from ..protocol.standby import INTACT_HEADER, TAKEOVER_HEADER
 from . import barrier
 from .image import WORKER_SETTINGS, Image
 
@@ -43,11 +43,13 @@ class BarrierHandler(StreamRequestHandler):
 
     def handle(self) -> None:
         with suppress(OSError):
-            while (intact := self._answer()) is not None:
-                self.wfile.write(f"HTTP/1.1 204 No Content\r\n{INTACT_HEADER}: {int(1000 * intact)}\r\n\r\n".encode())
+            while answer := self._answer():
+                intact, takeover = answer
+                headers = f"{INTACT_HEADER}: {int(1000 * intact)}\r\n{TAKEOVER_HEADER}: {takeover}\r\n"
+                self.wfile.write(f"HTTP/1.1 204 No Content\r\n{headers}\r\n".encode())
 
-    def _answer(self) -> float | None:
-        """Read a request. Return the seconds for its response, or None if it gets none."""
+    def _answer(self) -> tuple[float, int] | None:
+        """Read a request, and return the result of `barrier.answer`."""
         if not (request := _REQUEST.fullmatch(self.rfile.readline(_MAX_LINE))):
             return None
         while self.rfile.readline(_MAX_LINE).strip():
@@ -55,10 +57,8 @@ class BarrierHandler(StreamRequestHandler):
         image = self._open_image(request[1].decode())
         # An image that cannot be mounted, or has been given up, must not block the application's other services.
         if (running_for := now() - self._started_at) > _MOUNT_TIME and not barrier.has_volumes(image):
-            return running_for
-        if request[2] == b"confirm":
-            return barrier.confirm_writes(image, self._host)
-        return 0 if barrier.is_ready(image, self._host) else None
+            return running_for, 0
+        return barrier.answer(image, self._host, confirms=request[2] == b"confirm")
 
 
 def main() -> int:

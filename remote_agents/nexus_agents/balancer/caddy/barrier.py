@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ...protocol.standby import BARRIER_PORT, INTACT_HEADER, QUESTION_TIMEOUT
+from ...protocol.standby import BARRIER_PORT, INTACT_HEADER, QUESTION_TIMEOUT, TAKEOVER_HEADER
 from ..routes import Route
 from ..upstream_dns import upstream_name
 from ..upstreams import barrier_group, retired_barrier_group
@@ -21,6 +21,8 @@ _CONFIRMED = "599"  # the status of a private error
 _NOT_SENT = text_response(503, "The service cannot store data now. Try again in a few seconds.\n", RETRY_AFTER)
 _UNCONFIRMED = text_response(503, "The service could not confirm that it has stored this request.\n", RETRY_AFTER)
 _COPY: Json = {"handler": "copy_response"}
+_TAKEOVER = f"{{http.reverse_proxy.header.{TAKEOVER_HEADER}}}"
+_OPEN_GATE: Json = {"handler": "vars", "nexus_gate": "open", "nexus_takeover": _TAKEOVER}
 # The question to the barrier overwrites the proxy's placeholders.
 _SAVE_TIMES: Json = {
     "handler": "vars",
@@ -43,13 +45,14 @@ def write_routes(route: Route, settings: DeliverySettings, deliver: Callable[[Js
     if route.app not in settings.barriers:
         return []
     suspended, retired = (down_matcher(group(route.app), settings) for group in (barrier_group, retired_barrier_group))
-    ready = _question(route, "ready", settings, _READY_TIMEOUT, [{"handle": [{"handler": "vars", "nexus_gate": "open"}]}])
+    ready = _question(route, "ready", settings, _READY_TIMEOUT, [{"handle": [_OPEN_GATE]}])
     is_open = {"vars": {"nexus_gate": ["open"]}}
     # An error route also catches the errors of the handlers that follow, and those are not the barrier's.
     rethrow = {"match": [is_open], "handle": [{"handler": "error", "status_code": "{http.error.status_code}"}]}
     gate = {**subroute([{"handle": [ready]}]), "errors": {"routes": [rethrow, {"handle": [_NOT_SENT]}]}}
     # Inside the question's own handler, `copy_response` would copy the barrier's response. An error leaves that handler.
-    verdict = [
+    verdict: list[Json] = [
+        {"match": [{**is_open, "not": [{"vars": {"nexus_takeover": [_TAKEOVER]}}]}], "handle": [_UNCONFIRMED]},
         {"match": [{"expression": _IS_INTACT}], "handle": [{"handler": "error", "status_code": _CONFIRMED}]},
         {"handle": [_UNCONFIRMED]},
     ]

@@ -21,7 +21,7 @@ from nexus_agents.common.runtime import now
 from nexus_agents.common.tcp_server import LimitedServer
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.routes import Route
-from nexus_agents.protocol.standby import ImageState, StandbyRecord
+from nexus_agents.protocol.standby import ImageState, StandbyRecord, Takeover
 from nexus_agents.standby import promises
 from nexus_agents.standby.barrier_server import BarrierHandler
 from nexus_agents.standby.image import Image
@@ -231,6 +231,18 @@ def test_new_active_host_confirms_an_earlier_write_only_after_a_planned_move(sit
     with site.barrier("b"):
         site.publish({"shop": ADDRESSES["b"]})
         assert (future.result().status, site.request().status) == (status, 200)
+
+
+def test_write_from_before_a_takeover_is_refused_even_if_it_seems_younger(site):
+    """To a load balancer whose clock was stopped, the cutoff seems to be older than the write."""
+    with site.barrier("a"):
+        future = site.held_request()
+    takeover = Takeover(host="a", equal_at=100, at=140)
+    site.apply(replace(RECORD, generation=2, active="b", standby="a", retains_copies=True, takeover=takeover), "b")
+    site.finish_cycle("b")
+    with site.barrier("b"):
+        site.publish({"shop": ADDRESSES["b"]})
+        assert (future.result().status, site.request().status) == (503, 200)
 
 
 def test_former_active_host_refuses_the_writes_that_it_was_holding(site):
