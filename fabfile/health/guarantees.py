@@ -228,6 +228,7 @@ GUARANTEES: Mapping[str, Guarantee] = {
                 "watchdog does not expire with the lease",
                 "host is in sync before it has copied what it acknowledged alone",
                 "takeover sets no cutoff",
+                "load balancer with a stopped clock misses a takeover",
                 "barrier confirms a write from before a reboot",
                 "host that runs alone confirms without a sync",
             ),

@@ -79,6 +79,7 @@ def _load() -> SimpleNamespace:
         balancer=_import("balancer.agent"),
         caddy_admin=_import("balancer.caddy.admin"),
         systemd=_import("worker.systemd"),
+        barrier_client=_import("worker.barrier_client"),
         watch=_import("common.watch"),
         codec=_import("protocol.codec"),
         standby=_import("protocol.standby"),
@@ -181,7 +182,7 @@ def _sync(root: object) -> None:
 
 def _ask_barrier(target: str, app: str) -> Any:
     """Replace `barrier_client._ask`."""
-    return _host().agents["clients"].ask_once(target, app, "confirm", QUESTION_TIMEOUT)
+    return _host().agents["clients"].ask_once(target, app, "confirm", QUESTION_TIMEOUT)[0]
 
 
 loaded = _load()
@@ -218,5 +219,5 @@ _patch(loaded.lease, "wait_for_cycle", _wait_for_cycle)
 _patch(loaded.barrier, "wait_for_cycle", _wait_for_cycle)
 _patch(loaded.barrier, "_POLL_INTERVAL", 0.5)  # polling would dominate the cost of a run
 # The barrier's HTTP connections are modeled in barrier.py.
-_patch(_import("worker.barrier_client"), "_read_table", lambda: saved_table(_host().disk))
-_patch(_import("worker.barrier_client"), "_ask", _ask_barrier)
+_patch(loaded.barrier_client, "_read_table", lambda: saved_table(_host().disk))
+_patch(loaded.barrier_client, "_ask", _ask_barrier)

@@ -5,7 +5,10 @@ The answers come from the real `standby.barrier`. Each worker also acts as a loa
 
 from __future__ import annotations
 
+import math
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from nexus_agents.balancer.upstreams import barrier_addresses
@@ -40,31 +43,58 @@ class Clients(AgentUnit):
     def _write_forever(self, pair: Pair) -> None:
         while True:
             runtime.sleep(self.host.scheduler.rng.uniform(*THINK_TIME))
-            self._write(pair)
+            self._request(pair)
 
     def send_writes(self) -> None:
         """Send one more request to each application now."""
-        for pair in self._cluster.pairs if self.alive else ():
-            self.process.spawn(lambda pair=pair: self._write(pair))  # type: ignore[union-attr,misc]
+        self._start_for_each_pair(self._request)
 
-    def _write(self, pair: Pair) -> None:
+    def run_commands(self) -> None:
+        """Act like a `service.run` on this host that writes to each application's database."""
+        self._start_for_each_pair(self._command)
+
+    def _start_for_each_pair(self, action: Callable[[Pair], None]) -> None:
+        if self.alive and self.process:
+            for pair in self._cluster.pairs:
+                self.process.spawn(partial(action, pair))
+
+    def _request(self, pair: Pair) -> None:
         """Pass one request through the handlers of `balancer.caddy.barrier`."""
-        if (barrier := self._barrier(pair)) is None or (barrier and self._ask(pair, "ready", READY_TIMEOUT) is None):
+        barrier = self._barrier(pair)
+        ready = self._ask(pair, "ready", READY_TIMEOUT) if barrier else None
+        if barrier is None or (barrier and not ready):
             return
-        if not ((route := self.host.routing.services.get(pair.service)) and route.targets):
+        sent_at = runtime.now()
+        if (number := self._write(pair)) is None:
             return
-        store, sent_at = self._cluster.hosts[route.targets[0].host].stores[pair.volume], runtime.now()
-        if not (is_linked(self.host, store.host) and store.writers()):
-            return
-        number = store.write()
-        runtime.sleep(self.host.scheduler.rng.uniform(*RESPONSE_TIME))
-        if not is_linked(self.host, store.host):
-            return
-        if barrier or self._barrier(pair):
-            intact = self._ask(pair, "confirm", QUESTION_TIMEOUT)
-            if intact is None or intact < runtime.now() - sent_at:
+        if ready or self._barrier(pair):
+            intact, takeover = self._ask(pair, "confirm", QUESTION_TIMEOUT) or (-math.inf, None)
+            if intact < runtime.now() - sent_at or (ready and ready[1] != takeover):
                 self.host.journal("caddy", f"refuses write {number} to {pair.volume}")
                 return
+        self._acknowledge(pair, number)
+
+    def _command(self, pair: Pair) -> None:
+        started_at = runtime.now()
+        if (number := self._write(pair)) is None:
+            return
+        if reason := loaded.barrier_client.find_unsafe_reason(pair.app, started_at):
+            self.host.journal("command", f"write {number} to {pair.volume} may be lost: {reason}")
+        else:
+            self._acknowledge(pair, number)
+
+    def _write(self, pair: Pair) -> int | None:
+        """Have the instance to which this host routes write. Return the write's number if the instance responds."""
+        if not ((route := self.host.routing.services.get(pair.service)) and route.targets):
+            return None
+        store = self._cluster.hosts[route.targets[0].host].stores[pair.volume]
+        if not (is_linked(self.host, store.host) and store.writers()):
+            return None
+        number: int = store.write()
+        runtime.sleep(self.host.scheduler.rng.uniform(*RESPONSE_TIME))
+        return number if is_linked(self.host, store.host) else None
+
+    def _acknowledge(self, pair: Pair, number: int) -> None:
         self._cluster.acknowledged[pair].add(number)
         self._cluster.observe("acknowledge", pair)
 
@@ -92,15 +122,8 @@ class Clients(AgentUnit):
         near, far = Channel(host, address(host.name), timeout), Channel(peer, target, timeout)
         near.other, far.other = far, near
         store = peer.store_of(app)
-
-        def answer() -> None:
-            if verb == "confirm":
-                far.send(loaded.barrier.confirm_writes(store.image, peer.name))
-            else:
-                far.send(0.0 if loaded.barrier.is_ready(store.image, peer.name) else None)
-
-        store.systemd.spawn(answer)
-        return near.receive(float)
+        store.systemd.spawn(lambda: far.send(loaded.barrier.answer(store.image, peer.name, confirms=verb == "confirm")))
+        return near.receive(tuple)
 
     def freeze(self, seconds: float) -> None:
         """Do nothing: Caddy keeps running while the agents hang or restart."""

@@ -117,10 +117,10 @@ DIES_AFTER_BINDING = (
 )
 
 
-def _dies_after_write(seconds: float) -> tuple[Fault, ...]:
+def _dies_after_write(seconds: float, writer: str = "send-writes") -> tuple[Fault, ...]:
     """Return a schedule in which w1 is powered off for `seconds`, just after a write that it does not copy."""
-    write = Fault(19.0, "stall-copying", "w1", 5.0), Fault(20.0, "send-writes", "w3")
-    return *write, Fault(21.0, "power-off-worker", "w1", seconds)
+    write = Fault(20.0, writer, "w3")
+    return Fault(19.0, "stall-copying", "w1", 5.0), write, Fault(21.0, "power-off-worker", "w1", seconds)
 
 
 MUTANTS = (
@@ -422,7 +422,18 @@ MUTANTS = (
         "False",
         ("P17",),
         workers=True,
-        faults=_dies_after_write(45.0),
+        faults=_dies_after_write(45.0, "run-commands"),
+        pairs=FITTING,
+    ),
+    Mutant(
+        "load balancer with a stopped clock misses a takeover",
+        "standby.barrier",
+        "_identify_takeover",
+        "if takeover else",
+        "if False else",
+        ("P17",),
+        workers=True,
+        faults=(*_dies_after_write(50.0), Fault(21.1, "pause-worker-vm", "w3", 45.0)),
         pairs=FITTING,
     ),
     Mutant(

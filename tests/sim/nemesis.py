@@ -138,6 +138,10 @@ def _send_writes(cluster: Cluster, host: Host, fault: Fault) -> None:
     host.agents["clients"].send_writes()  # type: ignore[attr-defined]
 
 
+def _run_commands(cluster: Cluster, host: Host, fault: Fault) -> None:
+    host.agents["clients"].run_commands()  # type: ignore[attr-defined]
+
+
 def _false_failure(cluster: Cluster, host: Host, fault: Fault) -> None:
     cluster.network.set_liveness(host.name, False)
     cluster.scheduler.after(1.0, lambda: cluster.network.set_liveness(host.name, True))
@@ -405,6 +409,7 @@ FAULT_KINDS: Mapping[str, FaultKind] = {
     "freeze-lease-agents": FaultKind(_freeze_lease_agents, 0, "worker"),
     "stall-copying": FaultKind(_stall_copying, 0, "worker"),
     "send-writes": FaultKind(_send_writes, 0, "worker"),
+    "run-commands": FaultKind(_run_commands, 0, "worker"),
 }
 # The weights of the long faults that are aimed at the hosts of standby volumes.
 STANDBY_FAULTS: Mapping[str, int] = {
