@@ -10,11 +10,11 @@ from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.alerts.standby_rule import standby_conditions
 from nexus_agents.common.consul import KvSnapshot, encode_value
 from nexus_agents.orchestrator.placement.model import VolumePlacement, Worker
-from nexus_agents.orchestrator.volume_failover import FailoverInputs, plan_failovers, reserving_standbys
+from nexus_agents.orchestrator.volume_failover import FailoverInputs, list_barriers, plan_failovers, reserving_standbys
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.failover import FailoverState, LeaseReport
-from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.network import Barrier, ClusterHost
 from nexus_agents.protocol.spec import VolumeMount
 from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, evaluate_standbys
 from nexus_agents.protocol.takeover import Obstacle
@@ -117,8 +117,10 @@ def test_no_memory_is_reserved_for_a_copy_that_will_not_take_over(in_sync: bool,
     assert bool(reserving_standbys({"shop": RECORD}, values)) == reserves
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_takeover_keeps_the_mode_and_reports_what_it_can_lose(is_async: bool) -> None:
+@pytest.mark.parametrize(
+    ("is_async", "answering", "was_protected"), [(False, {"w1"}, True), (True, {"w1"}, False), (False, {"w2"}, False)]
+)
+def test_takeover_keeps_the_mode_and_reports_what_it_can_lose(is_async: bool, answering, was_protected: bool) -> None:
     messages = {
         keys.standby_key("shop"): replace(RECORD, is_async=is_async),
         keys.failover_key("shop"): FailoverState(generation=1, round=1, in_sync=True, promoting=True),
@@ -127,8 +129,45 @@ def test_takeover_keeps_the_mode_and_reports_what_it_can_lose(is_async: bool) ->
     values = snapshot({key: encode_value(to_data(message)) for key, message in messages.items()})
     workers, placements = UP | {"w1": Worker("w1", alive=False)}, {"data": VolumePlacement("w1")}
     inputs = FailoverInputs(values=values, workers=workers, placements=placements, hosts=HOSTS, is_paused=False, now=40)
-    [step] = plan_failovers(inputs)
+    [step] = plan_failovers(replace(inputs, barriers=list_barriers(values, answering, ())))
     written = snapshot({operation["Key"]: operation["Value"] for operation in step.operations if "Value" in operation})
-    assert [record.is_async for record in written.below(StandbyRecord, keys.STANDBY_RECORDS).values()] == [is_async]
+    [record] = written.below(StandbyRecord, keys.STANDBY_RECORDS).values()
+    assert (record.is_async, record.takeover.was_protected) == (is_async, was_protected)
     [alert, *_] = standby_conditions(AlertInputs(written), {"standby": 300}, 41)
-    assert ["except" in text for text in (step.events[0].text, alert.text)] == [not is_async] * 2
+    assert ["except" in text for text in (step.events[0].text, alert.text)] == [was_protected] * 2
+
+
+PROMOTING = FailoverState(generation=1, round=2, in_sync=True, promoting=True)
+
+
+def barriers(record=RECORD, state=PROMOTING, answer=None, answering=("w1",), offline=()) -> dict[str, Barrier]:
+    messages = {
+        keys.standby_key("shop"): record,
+        keys.failover_key("shop"): state,
+        keys.lease_report_key("w2", "shop"): answer,
+    }
+    values = snapshot({key: encode_value(to_data(message)) for key, message in messages.items() if message})
+    return list_barriers(values, answering, offline)
+
+
+def test_barrier_is_on_an_active_host_that_has_volumes_and_can_answer() -> None:
+    assert barriers() == barriers(replace(RECORD, standby="")) == {"shop": Barrier(host="w1")}
+    assert barriers(replace(RECORD, is_async=True)) == {"shop": Barrier(host="w1", holds_responses=False)}
+    assert barriers(answering=["w2"]) == barriers(replace(RECORD, volumes=())) == {}
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_suspended"),
+    [
+        ({}, False),
+        ({"answer": LeaseReport(generation=1, round=2)}, False),
+        ({"answer": LeaseReport(generation=1, round=1, obstacle="in an earlier round")}, False),
+        ({"answer": LeaseReport(generation=1, round=2, obstacle="its copy is damaged")}, True),
+        ({"state": replace(PROMOTING, promoting=False)}, True),
+        ({"record": replace(RECORD, generation=2)}, True),
+        ({"record": replace(RECORD, standby="")}, True),
+    ],
+)
+def test_barrier_of_an_offline_host_is_suspended_unless_a_takeover_is_expected(changes, is_suspended: bool) -> None:
+    assert barriers(**changes, offline=["w1"])["shop"].is_suspended == is_suspended
+    assert not barriers(**changes, offline=["w2"])["shop"].is_suspended

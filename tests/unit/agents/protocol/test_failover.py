@@ -235,3 +235,27 @@ def test_host_needs_no_lease_while_no_takeover_is_possible() -> None:
     assert (world.stopped_at, world.promoted_at, world.state.in_sync) == (None, None, False)
     world.run(20)
     assert world.state.in_sync
+
+
+BOUND = ActiveLease(promise=Promise(generation=1, round=1, is_bound=True), deadline=125, confirmed_at=100, bound_at=99)
+
+
+def test_host_asks_to_be_in_sync_only_with_a_copy_from_after_it_bound_itself() -> None:
+    assert BOUND.report(101, lag=3) is None
+    assert BOUND.report(101, lag=1) == LeaseReport(generation=1, round=1, wants_sync=True)
+    assert BOUND.report(110, lag=12) == LeaseReport(generation=1, round=1)  # a release needs no copy
+
+
+def test_host_with_a_slow_copy_asks_to_run_alone_and_stays_alone() -> None:
+    assert replace(BOUND, is_slow=True).report(101, lag=1) == LeaseReport(generation=1, round=1)
+    alone = BOUND.observed(released := FailoverState(generation=1, round=1)).observed(released)
+    request = alone.request(DURATION, lag=1)
+    assert alone.confirmed(request, 101).promise.is_bound
+    assert not replace(alone, is_slow=True).confirmed(request, 101).promise.is_bound
+
+
+@pytest.mark.parametrize(
+    ("slow_at", "slow_cycle_at", "is_slow"), [(0, 0, False), (0, 99, False), (71, 0, True), (10, 71, True), (69, 69, False)]
+)
+def test_copy_is_slow_from_a_long_wait_until_the_cycles_have_been_fast(slow_at, slow_cycle_at, is_slow: bool) -> None:
+    assert failover.is_copy_slow(100, slow_at, slow_cycle_at) == is_slow

@@ -85,6 +85,10 @@ def test_release_state_is_parsed_from_unit_properties(unit_state: str, state: An
     assert parse_run("1", properties) == ReleaseRun("1", state, reason, not_started=unit_state == "inactive success 0 0")
 
 
+def test_release_run_knows_when_it_started() -> None:
+    assert parse_run("1", {"ActiveState": "active", "ExecMainStartTimestampMonotonic": "12500000"}).started_at == 12.5
+
+
 # The agent
 
 
