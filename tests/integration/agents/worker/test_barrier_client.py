@@ -56,7 +56,7 @@ def volumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Volumes
     image.write_runtime_file("json", encode(SenderStatus(equal_since_boot=now() + 1e6, equal_generation=1)))
     volumes.activate("w1")
     volumes.publish(Barrier(host="w1"))
-    with LimitedServer(("127.0.0.1", 0), partial(BarrierHandler, "w1", lambda _: image), 10) as server:
+    with LimitedServer(("127.0.0.1", 0), partial(BarrierHandler, "w1", lambda _: image, now()), 10) as server:
         monkeypatch.setattr(barrier_client, "STATE_FILE", volumes.table_file)
         monkeypatch.setattr(barrier_client, "BARRIER_PORT", server.server_address[1])
         monkeypatch.setattr(barrier_client, "_RETRY_DELAY", 0.01)

@@ -13,7 +13,7 @@ from nexus_agents.orchestrator.placement.model import VolumePlacement, Worker
 from nexus_agents.orchestrator.volume_failover import FailoverInputs, list_barriers, plan_failovers, reserving_standbys
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.failover import FailoverState, LeaseReport
+from nexus_agents.protocol.failover import STILL_HEARD, FailoverState, LeaseReport
 from nexus_agents.protocol.network import Barrier, ClusterHost
 from nexus_agents.protocol.spec import VolumeMount
 from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, evaluate_standbys
@@ -163,7 +163,10 @@ def test_barrier_is_on_an_active_host_that_has_volumes_and_can_answer() -> None:
         ({"answer": LeaseReport(generation=1, round=2)}, False),
         ({"answer": LeaseReport(generation=1, round=1, obstacle="in an earlier round")}, False),
         ({"answer": LeaseReport(generation=1, round=2, obstacle="its copy is damaged")}, True),
-        ({"state": replace(PROMOTING, promoting=False)}, True),
+        ({"answer": LeaseReport(generation=1, round=2, obstacle=STILL_HEARD)}, False),
+        ({"state": replace(PROMOTING, promoting=False)}, False),
+        ({"state": replace(PROMOTING, promoting=False, in_sync=False)}, True),
+        ({"state": replace(PROMOTING, promoting=False, blocker=Obstacle.PAUSED)}, True),
         ({"record": replace(RECORD, generation=2)}, True),
         ({"record": replace(RECORD, standby="")}, True),
     ],

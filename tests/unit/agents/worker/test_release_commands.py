@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -85,8 +86,10 @@ def test_release_state_is_parsed_from_unit_properties(unit_state: str, state: An
     assert parse_run("1", properties) == ReleaseRun("1", state, reason, not_started=unit_state == "inactive success 0 0")
 
 
-def test_release_run_knows_when_it_started() -> None:
-    assert parse_run("1", {"ActiveState": "active", "ExecMainStartTimestampMonotonic": "12500000"}).started_at == 12.5
+def test_start_of_a_release_run_is_on_the_clock_that_counts_suspended_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(release_units, "time", SimpleNamespace(monotonic=lambda: 100))
+    monkeypatch.setattr(release_units, "now", lambda: 130)
+    assert parse_run("1", {"ActiveState": "active", "ExecMainStartTimestampMonotonic": "12500000"}).started_at == 42.5
 
 
 # The agent
