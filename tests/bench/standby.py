@@ -54,7 +54,7 @@ _NOTES = f"""
 def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], bool]:
     """Return the parts of the Markdown section, and whether all goals are met. Raises NexusError if a step fails."""
     try:
-        with tempfile.TemporaryDirectory() as work, new_lab(Path(work), progress, clouds=clouds) as lab:
+        with tempfile.TemporaryDirectory() as work, new_lab(Path(work), progress, clouds=clouds, current_caddy=True) as lab:
             active, standby = _deploy(lab, clouds=clouds)
             progress("bench.standby: measuring the age of the copy")
             ages = _measure_ages(lab, active, standby)

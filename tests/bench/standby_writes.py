@@ -53,17 +53,19 @@ _LABELS = (
 def _time_requests(address: str, method: str, path: Callable[[], str], interval: float, delay: float = 0) -> list[float]:
     """Start a request every `interval` seconds, or after a later response, and return the latencies in milliseconds."""
     target, latencies = LoadTarget(address, DOMAIN, "/"), []
-    with closing(connect(target, make_tls_context(target))) as connection:
-        connection.sock.settimeout(SECONDS)
-        time.sleep(delay)
-        deadline = time.monotonic() + _PERIOD
-        while (started := time.monotonic()) < deadline:
-            connection.request(method, path(), _BODY if method == "POST" else None)
-            response = connection.getresponse()
-            response.read()
-            assert response.status == 200, response.status
-            latencies.append(1000 * (time.monotonic() - started))
-            time.sleep(max(0.0, started + interval - time.monotonic()))
+    context = make_tls_context(target)
+    time.sleep(delay)
+    deadline = time.monotonic() + _PERIOD
+    while time.monotonic() < deadline:
+        with closing(connect(target, context)) as connection:
+            connection.sock.settimeout(SECONDS)
+            while connection.sock and (started := time.monotonic()) < deadline:  # Caddy 2.6.2 closes it after a POST
+                connection.request(method, path(), _BODY if method == "POST" else None)
+                response = connection.getresponse()
+                response.read()
+                assert response.status == 200, response.status
+                latencies.append(1000 * (time.monotonic() - started))
+                time.sleep(max(0.0, started + interval - time.monotonic()))
     return latencies
 
 

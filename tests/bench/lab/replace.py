@@ -15,7 +15,7 @@ from tests.e2e.support.lab import KEEP, Lab
 
 
 @contextmanager
-def new_lab(work: Path, progress: Progress, *, clouds: bool = False) -> Iterator[Lab]:
+def new_lab(work: Path, progress: Progress, *, clouds: bool = False, current_caddy: bool = False) -> Iterator[Lab]:
     """Yield new nodes with a project in `work`. Removes the lab afterwards, unless NEXUS_LAB_KEEP is set."""
     lab = Lab(work / "project" / "hosts.yml", verbose=False)
     lab.inventory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -25,7 +25,7 @@ def new_lab(work: Path, progress: Progress, *, clouds: bool = False) -> Iterator
     remove_nodes()
     shutil.rmtree(nodes.STATE_DIRECTORY.parent / "lab", ignore_errors=True)  # the state of the removed cluster
     try:
-        yield Baseline(lab, program_settings(work, current_caddy=False)).new_nodes(clouds=clouds)
+        yield Baseline(lab, program_settings(work, current_caddy=current_caddy)).new_nodes(clouds=clouds)
     finally:
         if not KEEP:
             nodes.down(progress)

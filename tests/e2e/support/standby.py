@@ -182,7 +182,7 @@ class Site:
     def salvage(self) -> None:
         """Copy back the uploads that a takeover has left behind. `status` reports them, although none was acknowledged."""
         for name in VOLUMES:
-            eventually(lambda name=name: self.lab.inv("volume.salvage", name, "--yes").returncode == 0, SECONDS)
+            eventually(lambda name=name: self.lab.inv("volume.salvage", name, "--yes").returncode == 0, SECONDS)  # type: ignore[misc]
 
     def old_copies(self, host: str, name: str) -> list[str]:
         """Return the names of a volume's old copies on the host."""
