@@ -175,22 +175,23 @@ def test_standby_volume_survives_hard_resets(joined: Lab, machine: VirtualMachin
     joined.inv_ok("deploy", "--yes", timeout=LIMIT)
     site, volume = Site(joined), f"{DIRECTORY}/data"
 
-    def write_and_confirm(lab: Lab, host: str) -> str:
-        """Write a file on the active host without a sync, and return all checksums once the standby has a current copy."""
+    def write_and_confirm(host: str) -> str:
+        """Write a file on the active host without a sync, and return all checksums as soon as the barrier confirms it."""
         joined.inv_ok("volume.move", "data", host, "--yes", timeout=LIMIT)
         eventually(lambda: site.standby()["can_take_over"], LIMIT, site.standby)
-        checksums = lab.run(host, f"cd {volume}/ && head -c 5M /dev/urandom >from-{host} && sha256sum *")
-        joined.inv_ok("volume.move", "data", host, "--yes", timeout=LIMIT)  # this waits for a current copy
-        return checksums
+        write = f"cd /srv && head -c 200K /dev/urandom >from-{host} && sha256sum *"
+        result = joined.inv("service.exec", "store", "--", "sh", "-c", write, timeout=LIMIT)
+        assert (result.returncode, f"from-{host}" in result.stdout) == (0, True), result
+        return result.stdout
 
-    checksums = write_and_confirm(joined, "m1")
+    checksums = write_and_confirm("m1")
     with reset_and_unlinked(machine, link):
         snapshots = f"{DIRECTORY}/.standby/default/mnt/snapshots"
         machine.eventually(vm.NAME, f"test -d {snapshots}", LIMIT)
         assert checksums in machine.run(vm.NAME, f"for copy in {snapshots}/*/data; do cd $copy && sha256sum * || :; done")
     joined.wait_healthy(LIMIT)
 
-    checksums = write_and_confirm(machine, vm.NAME)
+    checksums = write_and_confirm(vm.NAME)
     with reset_and_unlinked(machine, link):
         joined.eventually("m1", "systemctl is-active nexus-svc-store", LIMIT)
         assert joined.run("m1", f"cd {volume}/ && sha256sum *") == checksums
