@@ -24,7 +24,7 @@ from .services import Pair, address
 
 THINK_TIME = (1.0, 12.0)  # seconds between a client's requests
 RESPONSE_TIME = (0.005, 0.5)  # seconds from an instance's write to its response
-PATIENCE = 60.0  # seconds; a route's timeout that outlasts a takeover
+TIMEOUT = 60.0  # seconds; a route's timeout that outlasts a takeover
 READY_TIMEOUT, RETRY_DELAY = 3.0, 1.0  # seconds; Caddy retries more often
 
 
@@ -104,7 +104,7 @@ class Clients(AgentUnit):
 
     def _ask(self, pair: Pair, verb: str, timeout: float) -> Any:
         """Ask the host that the table names until one answers. Return None if none does."""
-        deadline = runtime.now() + PATIENCE
+        deadline = runtime.now() + TIMEOUT
         while runtime.now() < deadline:
             with suppress(OSError):
                 if target := self._barrier(pair):

@@ -29,6 +29,7 @@ __all__ = [
     "send_stop_signal",
     "send_wake_signal",
     "sleep",
+    "suspended_time",
     "wall_time",
 ]
 
@@ -36,6 +37,11 @@ __all__ = [
 def now() -> float:
     """Return the seconds since boot. Use it for all durations: it is monotonic and keeps counting during suspend."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def suspended_time() -> float:
+    """Return the seconds that `now` has counted during suspend, and systemd's monotonic timestamps have not."""
+    return round(now() - time.monotonic(), 3)
 
 
 def wall_time() -> float:

@@ -29,7 +29,7 @@ MAX_LAG = 60.0  # a copy with a greater lag is not promoted
 MAX_WAIT = 5.0  # after a write has waited this long for the standby, the active host asks to run alone
 SLOW_CYCLE = 2.0  # a write can wait for two cycles, so longer ones would soon suspend the failover again
 CALM_TIME = 30.0  # without a slow cycle, before the active host binds itself again
-STILL_HEARD = "it still hears the active host"  # the only obstacle of a standby that goes on renewing the lease
+STILL_HEARD = "it still hears the active host"  # the only obstacle of a standby that still renews the lease
 _COUNTER = wire(clean=within(0, 2**53))
 _TEXT = wire(omit=True, lenient=True, clean=short_text)
 

@@ -18,7 +18,7 @@ from .cycles import wait_for_cycle
 from .image import Image
 from .sender import read_status
 
-_PATIENCE = 9.0  # seconds; less than an asker waits
+_TIMEOUT = 9.0  # seconds; less than an asker waits
 _POLL_INTERVAL = 0.1  # seconds between checks for a release
 
 
@@ -59,10 +59,10 @@ def confirm_writes(image: Image, host: str) -> float | None:
         OSError: The image is not mounted, or cannot be synced.
     """
     asked_at, was_active = now(), False
-    while (waited := now() - asked_at) < _PATIENCE:
+    while (waited := now() - asked_at) < _TIMEOUT:
         record, status = image.read_state().record, read_status(image)
         if record.active != host:
-            # The asker's clock may have been stopped with this host's, so the new active host must not judge its write.
+            # The asker's clock may have been stopped with this host's, so the new active host must not confirm its write.
             return 0.0 if was_active and record.retains_copies else None
         was_active = True
         if status.equal_generation == record.generation and status.equal_since_boot >= asked_at:

@@ -7,13 +7,12 @@ until the primary has read it and removed the assignment.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
-from ..common.runtime import now
+from ..common.runtime import suspended_time
 from ..protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseState
 from ..protocol.keys import RELEASE_UNIT_PREFIX, release_unit
 from ..protocol.spec import ServiceSpec
@@ -65,8 +64,7 @@ def parse_run(run_id: str, properties: Mapping[str, str]) -> ReleaseRun:
     active, result = properties.get("ActiveState"), properties.get("Result", "")
     if active == "active":
         started_at = int(properties.get("ExecMainStartTimestampMonotonic", 0)) / 1e6
-        suspended_for = round(now() - time.monotonic(), 3)  # systemd's clock does not count that time
-        return ReleaseRun(run_id, ReleaseState.DONE, started_at=started_at and started_at + suspended_for)
+        return ReleaseRun(run_id, ReleaseState.DONE, started_at=started_at and started_at + suspended_time())
     if active in ("activating", "deactivating", "reloading") or properties.get("Job", "0") not in ("", "0"):
         return ReleaseRun(run_id, ReleaseState.RUNNING)
     if active == "inactive":  # a dependency failed, or the unit was stopped manually

@@ -34,7 +34,7 @@ CLOCK = {
     "stop_timeout": "1s",
     "volumes": [{"source": "log", "target": "/log", "standby": True}],
 }
-_PATIENCE = 20  # seconds that a client waits for a response
+_TIMEOUT = 20  # seconds that a client waits for a response
 DOMAIN = "uploads.lab.test"
 _ADDRESSES = [node.ssh for node in compose.NODES if node.name in SERVERS]
 _NUMBERS = count()
@@ -94,7 +94,7 @@ def uploading(clients_each: int = 1) -> Iterator[Uploads]:
         while not stopped.wait(0.1):
             number = next(_NUMBERS)
             with suppress(OSError, HTTPException), closing(connect(target, context)) as connection:
-                connection.sock.settimeout(_PATIENCE)
+                connection.sock.settimeout(_TIMEOUT)
                 connection.request("POST", f"/upload/{number}", str(number) * 100)
                 if connection.getresponse().status == 200:
                     uploads.acknowledged[number] = time.monotonic()

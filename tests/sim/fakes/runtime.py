@@ -35,6 +35,10 @@ def now() -> float:
     return machine._value + (machine.scheduler.now - machine._since) * machine._rate  # type: ignore[no-any-return]
 
 
+def suspended_time() -> float:
+    return 0
+
+
 def wall_time() -> float:
     """Return Unix time. It is assumed to be synchronized by NTP, so clock faults do not affect it."""
     return WALL_START + current_process().scheduler.now

@@ -16,7 +16,7 @@ from .sources import POLL_INTERVAL, DeliverySettings, dns_source, down_matcher, 
 
 _WRITE: Json = {"not": [{"method": ["GET", "HEAD", "OPTIONS", "CONNECT"]}]}  # HTTP/2 opens a WebSocket with CONNECT
 _READY_TIMEOUT = 3.0  # seconds for one attempt; a kept connection to a dead host reports nothing
-_MIN_PATIENCE = 30.0  # seconds; a route's short timeout must not fail writes while the host waits for its release
+_MIN_RETRY_TIME = 30.0  # seconds; a route's short timeout must not fail writes while the host waits for its release
 _CONFIRMED = "599"  # the status of a private error
 _NOT_SENT = text_response(503, "The service cannot store data now. Try again in a few seconds.\n", RETRY_AFTER)
 _UNCONFIRMED = text_response(503, "The service could not confirm that it has stored this request.\n", RETRY_AFTER)
@@ -73,13 +73,13 @@ def write_routes(route: Route, settings: DeliverySettings, deliver: Callable[[Js
 def _question(route: Route, verb: str, settings: DeliverySettings, timeout: float, then: list[Json]) -> Json:
     """Return a handler that asks the current active host until it answers. It sends nothing of the client's request."""
     name = upstream_name(barrier_group(route.app), BARRIER_PORT)
-    patience = max(route.timeout, _MIN_PATIENCE)
+    retry_time = max(route.timeout, _MIN_RETRY_TIME)
     return {
         "handler": "reverse_proxy",
         "dynamic_upstreams": dns_source(name, BARRIER_PORT, settings),
         "rewrite": {"method": "GET", "uri": f"/{route.app}/{verb}?"},
         "headers": {"request": {"delete": ["**"]}},  # every name contains the empty text; 2.6.2 crashes on a single `*`
-        "load_balancing": {"try_duration": duration(patience), "try_interval": duration(POLL_INTERVAL)},
+        "load_balancing": {"try_duration": duration(retry_time), "try_interval": duration(POLL_INTERVAL)},
         "transport": {
             "protocol": "http",
             "versions": ["1.1"],

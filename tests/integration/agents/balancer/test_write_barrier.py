@@ -135,7 +135,7 @@ def running(request, tmp_path_factory):
     ):
         patch.setattr(upstreams, "BARRIER_PORT", port)
         patch.setattr(caddy_barrier, "BARRIER_PORT", port)
-        patch.setattr(caddy_barrier, "_MIN_PATIENCE", 2)
+        patch.setattr(caddy_barrier, "_MIN_RETRY_TIME", 2)
         yield balancer, instance, port
 
 
