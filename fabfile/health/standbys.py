@@ -36,8 +36,10 @@ def with_old_balancers(standbys: Iterable[StandbyHealth], hosts: Iterable[str]) 
 
 
 def describe_writes(standby: StandbyHealth) -> str:
-    """Return whether acknowledged writes survive a takeover: `protected`, `async` or `not protected`."""
-    return "protected" if standby.protects_writes else "async" if standby.record.is_async else "not protected"
+    """Return whether acknowledged writes would survive the loss of the active host, in one or two words."""
+    if standby.protects_writes:
+        return "protected" if standby.can_take_over else "no failover"
+    return "async" if standby.record.is_async else "not protected"
 
 
 def protection_notes(standbys: Iterable[StandbyHealth]) -> Iterator[str]:

@@ -210,7 +210,7 @@ def test_suspended_job_is_not_counted_as_unready() -> None:
     assert [figure.level for figure in result.figures if figure.name == "services"] == ["ok"]
 
 
-@pytest.mark.parametrize(("old_balancers", "shown"), [((), "protected"), (("lb1",), "not protected")])
+@pytest.mark.parametrize(("old_balancers", "shown"), [((), "no failover"), (("lb1",), "not protected")])
 def test_standby_shows_the_protection_with_the_last_full_check(old_balancers: tuple[str, ...], shown: str) -> None:
     standby = StandbyHealth(app="shop", record=StandbyRecord(active="w1", standby="w2", volumes=("data",)), has_barrier=True)
     state = with_services(ServicesHealth(standbys=(standby,)), NOW)
