@@ -38,8 +38,11 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
+        with:
+          python-version: "3.15"
       # Root is needed for network namespaces and to install missing packages.
       - name: Run the tests
         run: >-
           sudo --preserve-env=CI,NEXUS_TEST_RELEASED,NEXUS_TEST_POSTGRES,NEXUS_TEST_THIS_MACHINE
-          ./inv test --full "$PART" ${ONLY:+--only "$ONLY"}
+          NEXUS_PYTHON="$(command -v python3)" ./inv test --full "$PART" ${ONLY:+--only "$ONLY"}

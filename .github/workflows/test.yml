@@ -30,10 +30,13 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
+        with:
+          python-version: "3.15"
       # Root is needed for network namespaces and to install missing packages.
       # NEXUS_TEST_RELEASED turns a failed download into an error instead of a fallback to Debian's older packages.
       - name: Run the tests
-        run: sudo env CI=true NEXUS_TEST_RELEASED=1 bash .ci/run
+        run: sudo env NEXUS_PYTHON="$(command -v python3)" CI=true NEXUS_TEST_RELEASED=1 bash .ci/run
 
   # Untested: nothing has run on macOS yet. Once this job passes, remove "untested" here and in docs/install.md,
   # and remove continue-on-error.
@@ -46,5 +49,8 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
+        with:
+          python-version: "3.15"
       - name: Run the tests
         run: ./inv test --full lint,format,types,docs,unit,integration

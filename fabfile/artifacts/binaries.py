@@ -100,7 +100,7 @@ def find_cached(request: BinaryRequest) -> Artifact | None:
             return None
         touched = stat.st_mtime_ns != meta["mtime_ns"]
         return None if touched and file_sha256(compressed) != artifact.packed_sha256 else artifact
-    except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError, ArtifactError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError, ArtifactError:
         return None
 
 

@@ -164,7 +164,7 @@ def _run_version_command(program: Program, binary: Path) -> str:
     argv = [str(binary), "version"]
     try:
         result = subprocess.run(argv, capture_output=True, env=env, timeout=10, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return parse_version_output(program, result.stdout.decode(errors="replace"))
 

@@ -68,7 +68,7 @@ def parse_record(value: str | bytes | Mapping[str, Any]) -> AuditRecord | None:
             if texts["id"]
             else None
         )
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, RecursionError:
         return None
 
 

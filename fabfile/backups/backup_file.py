@@ -15,7 +15,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from nexus_agents.protocol.backups import SnapshotKind
 
@@ -25,8 +25,6 @@ from ..common.formatting import quote_value
 from ..common.paths import explain_read_error, validate_output_path
 from ..common.refusals import Refusal
 from ..volumes.transfer import TransferProgress
-
-T = TypeVar("T")
 
 STDIO = "-"
 _CHUNK_SIZE = 1 << 17
@@ -156,7 +154,7 @@ class BackupWriter:
         self._write, self._progress, self._digest = write, progress, hashlib.sha256()
         self._error: OSError | None = None
 
-    def write(self, kind: SnapshotKind, read: Callable[[Callable[[bytes], None]], T]) -> T:
+    def write[T](self, kind: SnapshotKind, read: Callable[[Callable[[bytes], None]], T]) -> T:
         """Write a backup followed by its trailer, and return the result of `read`.
 
         Args:

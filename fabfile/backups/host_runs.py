@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import chain
-from typing import TypeVar
 
 from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest, ExportRequest, ExportResult, RunEvent
 from nexus_agents.protocol.backups import Failure, FailureReason
@@ -20,8 +19,6 @@ from ..facts.paths import AGENT_ZIPAPP
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.remote import Remote
-
-T = TypeVar("T")
 
 BACKUP_RUNBOOK = "see docs/runbook/backup-errors.md"
 _COMMAND = ("/usr/bin/python3", "-I", AGENT_ZIPAPP, "backups")
@@ -63,7 +60,7 @@ def describe_failure(failure: Failure) -> str:
     return detail if failure.reason is FailureReason.OTHER else f"{detail} ({failure.reason.value})"
 
 
-def run_on_host(
+def run_on_host[T](
     remote: Remote,
     verb: str,
     volume: str,
@@ -125,7 +122,7 @@ class _EventReader:
             self._reported_at = now
             self._report(f"{self._host.name}: {sanitize_line(event.step)}{amount}")
 
-    def result(self, result_type: type[T], ended: CommandResult) -> T:
+    def result[T](self, result_type: type[T], ended: CommandResult) -> T:
         host = self._host.name
         # A lost connection is an error even after a result. The result is sent separately, so the data may be truncated.
         if ended.connection_lost:

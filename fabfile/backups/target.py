@@ -13,7 +13,7 @@ _ID = re.compile(r"[0-9a-f]{8,64}")
 _COMPACT_DATE = re.compile(r"(20[0-9]{2})(0[1-9]|1[0-2])(0[1-9]|[12][0-9]|3[01])([0-9]{4}|[0-9]{6})?")
 _AGE = re.compile(r"([0-9]{1,6}[smhd])+")
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-# ISO 8601, and the forms that psql and PostgreSQL's log print. Python 3.10's `fromisoformat` rejects most of them.
+# ISO 8601, and the forms that psql and PostgreSQL's log print. `fromisoformat` rejects some, such as `09:30 UTC`.
 _TIME = re.compile(
     r"""(?P<year>[0-9]{4}) -? (?P<month>[0-9]{2}) -? (?P<day>[0-9]{2})
     ( [T\ ] (?P<hour>[0-9]{2}) ( :? (?P<minute>[0-9]{2}) ( :? (?P<second>[0-9]{2}) ([.,] (?P<fraction>[0-9]+))? )? )?

@@ -244,7 +244,7 @@ def restore_volume(
         results = [restore_drill.run(context, plan) for plan in plans]
     records = [restore_drill.to_record(plan, result, cluster.name) for plan, result in zip(plans, results, strict=True)]
     if json:
-        print_json(restore_drill.combined_json(list(map(restore_drill.result_json, plans, results, records))))
+        print_json(restore_drill.combined_json(list(map(restore_drill.result_json, plans, results, records, strict=True))))
     if restore_drill.is_only_a_risk(results):
         print_message(f"warning: only the continuous backup restores {records.pop().message}")
     for record in () if json else records:

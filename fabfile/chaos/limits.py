@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from nexus_agents.protocol.timing import WAN, TimingProfile
 
-Verdict: TypeAlias = Literal["PASS", "FAIL", "UNKNOWN", "ABORTED", "SKIPPED"]
+Verdict = Literal["PASS", "FAIL", "UNKNOWN", "ABORTED", "SKIPPED"]
 # How a measurement compares to its limit. `close`: met within the error bar; `never`: the event was not observed;
 # `unevaluated`: the drill has no verdict.
-LimitResult: TypeAlias = Literal["met", "close", "violated", "never", "unlimited", "unevaluated"]
+LimitResult = Literal["met", "close", "violated", "never", "unlimited", "unevaluated"]
 
 
 @dataclass(frozen=True, slots=True)

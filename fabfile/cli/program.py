@@ -193,7 +193,7 @@ def _prompt_sudo_password() -> None:
         sys.exit(1)
     try:
         password = getpass.getpass("sudo password for the hosts: ")
-    except (EOFError, KeyboardInterrupt):
+    except EOFError, KeyboardInterrupt:
         password = ""
     if not password:
         output.print_errors(InputError(["no password was entered"], "nothing was changed"))

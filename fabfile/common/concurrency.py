@@ -7,14 +7,11 @@ from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 from threading import Semaphore, Thread
-from typing import TypeVar
 
 from .errors import NexusError
 
-T = TypeVar("T")
 
-
-def run_concurrently(items: Iterable[T], work: Callable[[T], None], *, key: Callable[[T], Hashable], limit: int) -> None:
+def run_concurrently[T](items: Iterable[T], work: Callable[[T], None], *, key: Callable[[T], Hashable], limit: int) -> None:
     """Call `work` for up to `limit` items at once. Items with the same key run in order, one at a time.
 
     After an exception, no further item starts. It is raised once the running ones have finished.
@@ -48,7 +45,7 @@ def run_concurrently(items: Iterable[T], work: Callable[[T], None], *, key: Call
         raise errors[0]
 
 
-def collect_within(names: Iterable[str], query: Callable[[str], T], timeout: float) -> dict[str, T]:
+def collect_within[T](names: Iterable[str], query: Callable[[str], T], timeout: float) -> dict[str, T]:
     """Query all names at once, and return the results that arrive within `timeout` seconds. A NexusError is ignored.
 
     Unlike `for_each_host`, this does not wait until the connection to a frozen host fails.
@@ -67,7 +64,7 @@ def collect_within(names: Iterable[str], query: Callable[[str], T], timeout: flo
     return dict(results)
 
 
-def get_interruptibly(queue: SimpleQueue[T]) -> T:
+def get_interruptibly[T](queue: SimpleQueue[T]) -> T:
     """Wait for the next item, waking up regularly so that Python can run pending signal handlers.
 
     A signal that arrives just before the wait, or in another thread, does not interrupt it.

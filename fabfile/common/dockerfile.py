@@ -66,7 +66,7 @@ class Copy:
     def locate(self, file: str) -> str:
         """Return the path to which a file is copied, or an empty string."""
         parts = _components(file)
-        if len(parts) < len(self.source) or not all(map(fnmatchcase, parts, self.source)):
+        if len(parts) < len(self.source) or not all(map(fnmatchcase, parts, self.source, strict=False)):
             return ""
         below = parts[len(self.source) :] or (parts[-1:] if self.is_directory else ())
         return posixpath.join(self.destination, *below)

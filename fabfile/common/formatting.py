@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime, timezone
 
 Reporter = Callable[[str], None]  # receives one line of progress for the operator
 
@@ -135,11 +135,11 @@ def format_minute(timestamp: float) -> str:
     return format_local_time(timestamp)
 
 
-def _format_timestamp(timestamp: float, pattern: str, zone: timezone | None = timezone.utc) -> str:
+def _format_timestamp(timestamp: float, pattern: str, zone: timezone | None = UTC) -> str:
     """Format a Unix time. A value outside the range of `datetime` is shown as a number."""
     try:
         return datetime.fromtimestamp(timestamp, zone).strftime(pattern)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return f"{timestamp:.0f}"
 
 

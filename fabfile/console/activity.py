@@ -126,7 +126,7 @@ def _terminal_size() -> os.terminal_size | None:
     """Return the size of stderr if it is a terminal on which lines can be redrawn."""
     try:
         size = os.get_terminal_size(sys.stderr.fileno())
-    except (OSError, ValueError, AttributeError):  # stderr can be closed or None
+    except OSError, ValueError, AttributeError:  # stderr can be closed or None
         return None
     is_capable = os.environ.get("TERM", "") not in ("", "dumb") and sys.stderr.encoding.lower().startswith("utf")
     return size if is_capable and min(size) > 1 else None

@@ -164,5 +164,5 @@ def _manager_connections(cluster: Cluster, connected: list[Remote]) -> Iterator[
 def _current_user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # the user has no passwd entry, as in some containers
+    except KeyError, OSError:  # the user has no passwd entry, as in some containers
         return str(os.getuid())

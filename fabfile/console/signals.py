@@ -96,7 +96,7 @@ def _postpone(number: int, frame: FrameType | None) -> bool:
     """Send the signal again shortly if it interrupted an import or a finalizer. Return whether it did.
 
     Python discards an exception in a finalizer or a weak reference callback, which every import runs, so the command would
-    continue. During a class definition, Python 3.11 converts it to RuntimeError.
+    continue.
     """
 
     def resend(main_thread: int) -> None:

@@ -39,7 +39,7 @@ def detect_acl_drift(servers: Iterable[Remote], cluster: Cluster, secrets: Secre
                 return _query_drift(server, desired, secrets)
         except _UnknownTokenError:  # a server that just restarted may not have the token yet, so try the others
             refused = True
-        except (OSError, HostError, http.client.HTTPException):
+        except OSError, HostError, http.client.HTTPException:
             continue
     return (UNKNOWN_TOKEN_DRIFT,) if refused else None
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from itertools import cycle
-from typing import Any, TypeVar
+from typing import Any
 
 from nexus_agents.protocol.ownership import OwnershipState
 
@@ -25,7 +25,6 @@ from .unknown_credentials import UnknownCredential, select_unknown_credentials
 # Seconds to wait for the servers' ACL system after startup; 1 to 5 s was measured. Before 1.11, a Consul server that finds
 # no leader at first retries only every 30 s, and reports "legacy mode" until then.
 ACL_READY_TIMEOUT = 75.0
-T = TypeVar("T")
 ApiCall = tuple[str, str, object]  # method, path, body
 _RESPONSE_LABEL = "Consul's ACL response"
 _RESET_INDEX = re.compile(r"reset index: (\d+)")
@@ -183,7 +182,7 @@ def _reset_bootstrap(servers: Sequence[Remote], index: str) -> str:
             server.run(["rm", "-f", "/var/lib/consul/acl-bootstrap-reset"])
 
 
-def _retry_until_ready(servers: Sequence[Remote], attempt: Callable[[Remote], T]) -> T:
+def _retry_until_ready[T](servers: Sequence[Remote], attempt: Callable[[Remote], T]) -> T:
     """Try the servers in turn until one succeeds. Attempts fail while there is no leader or the ACL system is starting.
 
     Raises:

@@ -11,7 +11,7 @@ import json
 import urllib.parse
 from collections.abc import Callable, Iterable, Mapping
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 
 from consul import ConsulException
 from consul.base import Consul as BaseConsul
@@ -22,7 +22,6 @@ from ..common.errors import HostError, parsing_host_data
 from ..common.polling import Attempts
 from ..ssh.remote import Remote
 
-T = TypeVar("T")
 _ELECTION_TIMEOUT = 6.0  # seconds; less than the 7 s for which a server that knows of no leader holds a request itself
 _ELECTION_INTERVAL = 0.25  # seconds
 _STATUS_ALIVE = 1  # Serf member status
@@ -141,7 +140,7 @@ class Consul(BaseConsul):  # type: ignore[misc]
             return str(self.request("GET", "/v1/agent/self")["Config"]["Version"])
 
 
-def query_first_server(
+def query_first_server[T](
     servers: Iterable[Remote], query: Callable[[Consul], T | None], *, waits_for_election: bool = False
 ) -> T:
     """Run `query` on each server in turn, and return the first result that is not None.

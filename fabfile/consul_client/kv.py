@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 
 from nexus_agents.protocol.codec import ProtocolError, decode, encode, parse_json, to_data, try_decode
 
@@ -18,7 +18,6 @@ from ..common.errors import HostError, parsing_host_data
 from ..ssh.remote import Remote
 from .api import Consul, ConsulApiError, query_first_server
 
-T = TypeVar("T")
 _WATCH_WAIT = "5s"  # shorter than the READ_TIMEOUT of the connection
 
 
@@ -46,11 +45,11 @@ class KvEntry:
     def exists(self) -> bool:
         return self.index != 0
 
-    def decode(self, message_type: type[T]) -> T | None:
+    def decode[T](self, message_type: type[T]) -> T | None:
         """Return the message, or None if the key does not exist. Raises ProtocolError if it is corrupt."""
         return decode(message_type, self.value) if self.exists else None
 
-    def try_decode(self, message_type: type[T]) -> T | None:
+    def try_decode[T](self, message_type: type[T]) -> T | None:
         """Return the message, or None if it is missing or corrupt."""
         return try_decode(message_type, self.value)
 
@@ -101,7 +100,7 @@ class KvStore:
         self._servers = servers if isinstance(servers, Consul) else list(servers)
         self._consistency = "stale" if stale else "consistent"
 
-    def read(self, key: str, message_type: type[T]) -> T | None:
+    def read[T](self, key: str, message_type: type[T]) -> T | None:
         """Return the message under a key, or None if it is missing or corrupt."""
         return self.get(key).try_decode(message_type)
 
@@ -177,7 +176,7 @@ class KvStore:
         if conflict := self._call(request):
             raise KvConflictError(conflict.host, conflict.reason, conflict.hint)
 
-    def _get(self, key: str, parse: Callable[[Any], T], **options: Any) -> tuple[str, T]:
+    def _get[T](self, key: str, parse: Callable[[Any], T], **options: Any) -> tuple[str, T]:
         """Return the index for a blocking query, and the parsed result of py-consul's `kv.get`."""
 
         def request(consul: Consul) -> tuple[str, T]:
@@ -186,13 +185,13 @@ class KvStore:
 
         return self._call(request, waits_for_election=True)
 
-    def _watch(self, prefix: str, parse: Callable[[Any], T], **options: Any) -> Iterator[T]:
+    def _watch[T](self, prefix: str, parse: Callable[[Any], T], **options: Any) -> Iterator[T]:
         index = None
         while True:
             index, result = self._get(prefix, parse, index=index, wait=_WATCH_WAIT, **options)
             yield result
 
-    def _call(self, request: Callable[[Consul], T], *, waits_for_election: bool = False) -> T:
+    def _call[T](self, request: Callable[[Consul], T], *, waits_for_election: bool = False) -> T:
         if isinstance(self._servers, Consul):
             with parsing_host_data(self._servers.host, "Consul's state"):
                 return request(self._servers)
@@ -236,7 +235,7 @@ def _encode_operation(operation: Put | Delete | CheckSession) -> dict[str, objec
     return {"Verb": "set", **fields} if operation.index is None else {"Verb": "cas", "Index": operation.index, **fields}
 
 
-def _expect(result_type: type[T], result: object) -> T:
+def _expect[T](result_type: type[T], result: object) -> T:
     """Check the response to a write, because py-consul returns None for status 404 instead of raising."""
     if not isinstance(result, result_type):
         raise TypeError("the write was not acknowledged")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
@@ -24,7 +23,6 @@ from ..config.model.service import Published, Services
 from ..ssh.remote import Remote
 from .kv import KvEntry, KvStore, values_by_key
 
-T = TypeVar("T")
 # The KV prefixes that `parse_published` needs.
 PUBLISHED_PREFIXES = (
     keys.DESIRED,
@@ -96,7 +94,7 @@ def desired_services_value(specs: Mapping[str, ServiceSpec], unreadable: Mapping
     return {"services": {**{name: {"app": app} for name, app in unreadable.items()}, **to_data(specs)}}
 
 
-def _decode_below(values: Mapping[str, bytes], prefix: str, message_type: type[T]) -> dict[str, T]:
+def _decode_below[T](values: Mapping[str, bytes], prefix: str, message_type: type[T]) -> dict[str, T]:
     decoded = ((key, try_decode(message_type, value)) for key, value in values.items() if key.startswith(prefix))
     return {key.removeprefix(prefix): message for key, message in decoded if message}
 

@@ -77,7 +77,7 @@ def is_complete(archive: bytes) -> bool:
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(archive)) as file:
             return file.seek(0, io.SEEK_END) > 0
-    except (OSError, EOFError, zlib.error):
+    except OSError, EOFError, zlib.error:
         return False
 
 

@@ -133,7 +133,7 @@ class DashboardApp:
         try:
             body = json.loads(request["wsgi.input"].read(_MAX_BODY_BYTES) or b"{}")
             self._run_action(name, body if isinstance(body, dict) else {})
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return text_response("400 Bad Request", "the request body is not valid JSON")
         except NexusError as error:
             return text_response("409 Conflict", f"{error.message}; {error.hint}" if error.hint else error.message)

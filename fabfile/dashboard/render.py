@@ -8,7 +8,7 @@ the Content Security Policy allows only the dashboard's own script and styleshee
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -73,6 +73,6 @@ def _template_environment() -> Environment:
 def _format_iso_time(at: float) -> Any:
     """Format a Unix time for a `datetime` attribute. Return an empty string if it is out of range."""
     try:
-        return datetime.fromtimestamp(at, timezone.utc).isoformat(timespec="seconds")
-    except (ValueError, OverflowError, OSError):
+        return datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds")
+    except ValueError, OverflowError, OSError:
         return ""

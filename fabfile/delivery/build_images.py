@@ -203,7 +203,7 @@ class ImageBuilder:
         try:
             has_triggers = any("OnBuild" in runtime_config(base["Config"]) for base in bases)
             digests = tuple(map(content_digest, bases))
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return None
         if has_triggers or context.adds_urls or any("$" in name for name in names):
             return None

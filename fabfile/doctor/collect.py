@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.routes import Route
@@ -55,7 +54,6 @@ from ..workspace.vault.store import Vault
 from .checks.outages import MAX_DATABASE_ROUND_TRIP
 from .model import Certificate, CertificateKind, ConsulMember, Diagnostics
 
-T = TypeVar("T")
 _LINK_TIMEOUT = 3.0  # seconds; keepalives maintain the session, so a working link replies at once
 _MEMBER_STATUS_LEFT = 3  # Serf's status code for a member that has left the cluster
 
@@ -139,14 +137,14 @@ def _current_mesh_keys(secrets: Secrets | None, facts: Mapping[str, Facts]) -> d
     return {name: node.public_key for name, node in secrets.mesh.items() if node.public_key}
 
 
-def _read_or_default(read: Callable[[], T], default: T) -> T:
+def _read_or_default[T](read: Callable[[], T], default: T) -> T:
     """Return `default` if a local file is corrupt or the disk is full, so that the other checks still run.
 
     The next deploy reports the error.
     """
     try:
         return read()
-    except (NexusError, OSError):
+    except NexusError, OSError:
         return default
 
 

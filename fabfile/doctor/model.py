@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
@@ -24,7 +24,6 @@ from ..monitoring.model import Notification
 from ..network.links import Link
 from ..placement.outages import Outage
 
-T = TypeVar("T")
 CertificateKind = Literal["agent", "authority", "own", "users"]
 
 
@@ -149,7 +148,7 @@ class Issue:
 
 
 @dataclass(frozen=True, slots=True)
-class Check(ProblemSpec, Generic[T]):
+class Check[T](ProblemSpec):
     """A problem that only `doctor` looks for, in input of type `T`, usually `Diagnostics`.
 
     Attributes:

@@ -31,7 +31,7 @@ def check_cluster_format(host: Host, identity: bytes) -> None:
     try:
         fields = json.loads(identity)
         found = int(fields.get("format", 0)) if "id" in fields else CLUSTER_FORMAT
-    except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, AttributeError, OverflowError, RecursionError:
         found = None
     if found is None or (found == CLUSTER_FORMAT and parse_identity(identity) is None):
         hint = "if hosts.yml has this host's cluster, name and roles, delete that file on the host, then: inv deploy"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import sanitize_line
@@ -196,7 +196,7 @@ def _parse_units(lines: Iterable[str]) -> Iterator[tuple[str, tuple[str, float |
 def _parse_timestamp(text: str) -> float | None:
     """Convert `Fri 2026-12-18 18:36:22 UTC` to Unix seconds. systemd prints nothing if a unit never changed state."""
     match = re.search(r"(\d{4})-(\d\d)-(\d\d) (\d\d):(\d\d):(\d\d) UTC", text)
-    return datetime(*map(int, match.groups()), tzinfo=timezone.utc).timestamp() if match else None  # type: ignore[misc,arg-type]
+    return datetime(*map(int, match.groups()), tzinfo=UTC).timestamp() if match else None  # type: ignore[misc,arg-type]
 
 
 def find_newer_kernel(running: str, installed: Iterable[str]) -> str:

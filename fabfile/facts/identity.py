@@ -78,7 +78,7 @@ def parse_identity(content: bytes | None) -> HostIdentity | None:
             network=str(fields.get("network", "")),
             timing=str(fields.get("timing", "")),
         )
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError):
+    except ValueError, KeyError, TypeError, AttributeError, OverflowError:
         return None
 
 

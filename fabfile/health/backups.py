@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shlex
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from nexus_agents.protocol.backup_health import (
     BackupHealth,
@@ -23,7 +23,6 @@ from ..common.formatting import format_second
 from ..consul_client.kv import KvEntry
 from .problems import Problem, ProblemKind
 
-T = TypeVar("T")
 BACKUP_COLUMNS = ("backup of", "to", "state", "last good backup", "last proven restore")
 _GAP_NOTE_PERIOD = 86400.0  # seconds
 
@@ -32,7 +31,7 @@ def parse_backup_health(entries: Iterable[KvEntry], now: float) -> BackupHealth 
     """Call `evaluate_backups` on KV entries."""
     by_key = {entry.key: entry for entry in entries}
 
-    def read(message_type: type[T], key: str) -> T | None:
+    def read[T](message_type: type[T], key: str) -> T | None:
         return by_key[key].try_decode(message_type) if key in by_key else None
 
     return evaluate_backups(read, now)

@@ -54,5 +54,5 @@ def _answers_on_its_host(fleet: Fleet, target: UrlTarget) -> bool:
             run_probe(fleet[target.balancer_host], "check_local_route", arguments, _PROBE_TIMEOUT).strip() == b"yes"
             for _ in Attempts(_SETTLE_TIME if target.is_new else 0, 0.5)
         )
-    except (HostError, ValueError):
+    except HostError, ValueError:
         return False

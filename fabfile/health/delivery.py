@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import valid_entries
@@ -12,13 +12,11 @@ from nexus_agents.protocol.delivery_health import Gap, describe_gaps, find_gaps,
 
 from .problems import Problem, ProblemKind
 
-T = TypeVar("T")
-
 
 def parse_gaps(values: Mapping[str, Any], epoch: int, unix_now: float) -> tuple[Gap, ...]:
     """Evaluate the decoded KV values below `keys.DELIVERY`, by key. Invalid values count as missing."""
 
-    def by_host(message_type: type[T], prefix: str) -> Mapping[str, T]:
+    def by_host[T](message_type: type[T], prefix: str) -> Mapping[str, T]:
         return valid_entries(message_type, {k.removeprefix(prefix): v for k, v in values.items() if k.startswith(prefix)})
 
     records, reports = by_host(HostNeeds, keys.DELIVERY_NEEDS), by_host(DeliveryReport, keys.DELIVERY_REPORTS)

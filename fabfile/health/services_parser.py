@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP, environment_names
@@ -39,7 +39,6 @@ from .services import HeldVolume, InstanceHealth, RecentRestarts, RunningRelease
 from .standbys import parse_standbys
 from .updates import Update, parse_updates
 
-T = TypeVar("T")
 KV_PREFIXES = (
     keys.DESIRED,
     keys.APPLICATIONS,
@@ -208,7 +207,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     )
 
 
-def _by_host(message_type: type[T], key_of: Callable[[str], str], values: Mapping[str, Any]) -> dict[str, T]:
+def _by_host[T](message_type: type[T], key_of: Callable[[str], str], values: Mapping[str, Any]) -> dict[str, T]:
     """Decode each host's message, and skip the damaged ones. `key_of` returns a host's key."""
     hosts = (keys.host_of(key) for key in values if key.count("/") == 3 and key == key_of(keys.host_of(key)))
     return {host: message for host in hosts if (message := try_from_data(message_type, values[key_of(host)]))}

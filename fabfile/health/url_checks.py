@@ -17,7 +17,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import ip_address, ip_network
 from threading import Lock, Thread
-from typing import TypeVar
 from urllib.parse import urljoin, urlsplit
 
 from nexus_agents.protocol.codec import StrEnum
@@ -33,7 +32,6 @@ from ..facts.firewalls import FIREWALLD_NAME
 from ..facts.model import Facts
 from .endpoints import public_address, route_url
 
-T = TypeVar("T")
 _TIMEOUT = 4.0  # seconds for a lookup, a connection or a TLS handshake; TCP resends a lost SYN after 1 and 3
 _RESPONSE_TIMEOUT = 30.0  # seconds; many applications load their code or fill a cache on the first request
 _CERTIFICATE_WAIT = 20.0  # seconds; a public CA usually needs 5 to 10
@@ -199,7 +197,7 @@ def resolve(name: str) -> list[str]:
     """Return the addresses of a name, or none. IPv4 comes first, because many operators lack IPv6."""
     try:
         return sorted({str(entry[4][0]) for entry in socket.getaddrinfo(name, None)}, key=lambda ip: (":" in ip, ip))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
 
 
@@ -241,7 +239,7 @@ def is_still_unanswered(target: UrlTarget) -> bool:
     return bool(finding and finding.is_unanswered)
 
 
-def _in_parallel(calls: Iterable[Callable[[], T]], timeout: float) -> list[T | None]:
+def _in_parallel[T](calls: Iterable[Callable[[], T]], timeout: float) -> list[T | None]:
     """Return each result, or None if it is late. The threads are daemons, because a lookup cannot be interrupted."""
 
     def run(call: Callable[[], T], future: Future[T]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import TableVersion
@@ -22,7 +21,6 @@ from .postgres.status import DatabaseHealth, replicated_databases
 from .queries import fetch_services_health, manager_remotes
 from .services import InstanceHealth, ServiceHealth, ServicesHealth
 
-T = TypeVar("T")
 SERVICE_READY_TIMEOUT = 120.0  # seconds for services to become ready, in addition to their start_period
 POLL_INTERVAL = 0.5  # seconds
 _QUICK_POLL_PERIOD = 10.0  # seconds of polling four times as often, within which most rollouts end
@@ -39,7 +37,7 @@ _OWN_RELEASE_AGE = 30.0  # seconds; a release command that is older than this wh
 _MAX_LISTED_SERVICES = 4  # about as many as fit in 80 columns
 
 
-def poll(read: Callable[[], T], quick: bool = False) -> Iterator[T]:
+def poll[T](read: Callable[[], T], quick: bool = False) -> Iterator[T]:
     """Yield the result of `read` repeatedly. Its HostError is raised only after `ELECTION_TIMEOUT` without a result."""
     started = last_success = time.monotonic()
     while True:

@@ -249,6 +249,6 @@ def fetch_manager_time(servers: list[Remote]) -> float:
     for remote in servers:
         try:
             return float(remote.run(["date", "+%s"], repeat=True).stdout)
-        except (HostError, ValueError):
+        except HostError, ValueError:
             continue
     raise HostError("cluster", "no manager is reachable", "inv status")

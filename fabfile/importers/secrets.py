@@ -192,7 +192,7 @@ def _read_secret_file(path: str, project_files: ProjectFiles) -> str:
     """Return the text of a file, or an empty string if a secret cannot hold it."""
     try:
         return decode_secret(project_files.read(path))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -223,7 +223,7 @@ def parse_request(
     for text in hosts:
         try:
             target = _parse_target(text)
-        except (Invalid, ValueError):
+        except Invalid, ValueError:
             problems.append(f"{quote_value(text)}: is not [user@]host[:port] or an ssh_config alias")
             continue
         if any((other.ssh.lower(), other.port or 22) == (target.ssh.lower(), target.port or 22) for other in targets):

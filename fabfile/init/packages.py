@@ -34,7 +34,7 @@ def read_json(repository: Repository, name: str) -> Mapping[str, Any]:
     except json.JSONDecodeError as error:
         problem = f"{name}:{error.lineno}: is not valid JSON: {error.msg}"
         raise InputError([problem], "fix it, then run this command again") from None
-    except (ValueError, RecursionError):  # beyond Python's limits, which no real manifest reaches
+    except ValueError, RecursionError:  # beyond Python's limits, which no real manifest reaches
         return {}
 
 

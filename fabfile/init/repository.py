@@ -54,7 +54,7 @@ class Repository:
         """Return a file's text, or an empty string if it is missing. Raises InputError if it is unreadable or not UTF-8."""
         try:
             return self.files.text_of(name)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ""
         except OSError as error:
             raise InputError([f"{name}: {describe_read_error(error)}"], "fix it, then run this command again") from None
@@ -66,7 +66,7 @@ class Repository:
         """
         try:
             return to_unix_newlines(decode_text(self.files.read(name), name, foreign=True))
-        except (OSError, NotUtf8Error):
+        except OSError, NotUtf8Error:
             return ""
 
     def has(self, name: str) -> bool:

@@ -130,7 +130,7 @@ def parse_node_images(text: str) -> dict[str, str]:
     try:
         services = yaml.safe_load(text)["services"]
         return {str(name): str(service["image"]) for name, service in services.items()}
-    except (yaml.YAMLError, AttributeError, LookupError, TypeError):
+    except yaml.YAMLError, AttributeError, LookupError, TypeError:
         return {}
 
 

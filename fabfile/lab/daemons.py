@@ -15,7 +15,7 @@ def running_pid(program: str, pid_file: Path) -> int | None:
     try:
         pid = int(pid_file.read_text())
         argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")  # empty for a zombie
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     # The PID may have been reused, so the process must also name this PID file.
     return pid if os.path.basename(argv[0]) == program.encode() and os.fsencode(pid_file) in argv else None

@@ -160,7 +160,7 @@ def _context_host(config: Path) -> str:
     if not name:
         try:
             name = json.loads((config / "config.json").read_text()).get("currentContext")
-        except (OSError, ValueError, AttributeError, RecursionError):  # missing or malformed file
+        except OSError, ValueError, AttributeError, RecursionError:  # missing or malformed file
             return ""
     if not isinstance(name, str) or not name or name == "default":
         return ""

@@ -111,7 +111,7 @@ def has_clouds(root: Path = STATE_DIRECTORY) -> bool:
     """Return whether the lab has the three-cloud topology according to the Compose file. False if there is no lab."""
     try:
         return ROUTER in compose.parse_node_images(compose.compose_file(root).read_text())
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
 
 
@@ -120,7 +120,7 @@ def current_os_releases(root: Path = STATE_DIRECTORY) -> OsReleases | None:
     try:
         images = compose.parse_node_images(compose.compose_file(root).read_text())
         return OsReleases(node_image.image_os_release(images["m1"]), node_image.image_os_release(images[compose.SPARE]))
-    except (OSError, UnicodeError, KeyError):
+    except OSError, UnicodeError, KeyError:
         return None
 
 

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -280,7 +280,7 @@ class LogView:
 
     def show(self, line: JournalLine) -> None:
         if self._as_json:
-            at = datetime.fromtimestamp(line.at, timezone.utc).isoformat(timespec="microseconds")
+            at = datetime.fromtimestamp(line.at, UTC).isoformat(timespec="microseconds")
             _, _, instance = line.unit.partition(_SERVICE_UNIT_PREFIX)
             app = line.app or self._apps.get(keys.service_of(instance))
             fields = {"at": at, "host": line.host, "app": app, "unit": line.unit, "message": line.message}

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from nexus_agents.protocol import alerts, keys
 from nexus_agents.protocol.codec import try_from_data, valid_entries
 
 from ..common.formatting import sanitize_line
 
-T = TypeVar("T")
 _STALE_AFTER = 60.0  # seconds; the evaluator writes every few seconds, and another manager takes over within 20
 OVERDUE_AFTER = 180.0  # seconds until an undelivered notification is overdue
 ABANDONED_AFTER = 86_400.0  # seconds until the agents stop trying to deliver it
@@ -128,7 +127,7 @@ def parse_alert_state(values: Mapping[str, Any], now: float) -> AlertState:
     )
 
 
-def _parse_below(prefix: str, message_type: type[T], values: Mapping[str, Any]) -> dict[str, T]:
+def _parse_below[T](prefix: str, message_type: type[T], values: Mapping[str, Any]) -> dict[str, T]:
     """Return the valid messages below a prefix, by key. The agents also ignore the damaged ones."""
     return valid_entries(message_type, {key: value for key, value in values.items() if key.startswith(prefix)})
 

@@ -152,7 +152,7 @@ class KeyAuthStrategy:
         try:
             stat = file.stat()
             return _read_key(str(file), stat.st_mtime_ns, stat.st_size)
-        except (PasswordRequiredException, TypeError):  # cryptography raises TypeError for an encrypted key
+        except PasswordRequiredException, TypeError:  # cryptography raises TypeError for an encrypted key
             self._skipped.append(f"{file} has a passphrase: ssh-add {file}")
         except OSError as error:
             self._skipped.append(f"{file} cannot be read: {(error.strerror or str(error)).lower()}")
@@ -192,7 +192,7 @@ def _open_agent(path: str) -> Agent | None:
         sock.settimeout(_AGENT_TIMEOUT)
         sock.connect(os.path.expanduser(path))
         return _SocketAgent(sock)
-    except (OSError, SSHException):
+    except OSError, SSHException:
         sock.close()
         return None
 

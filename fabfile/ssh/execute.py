@@ -227,7 +227,7 @@ def run_command(
         if not (out.has_started or lost):
             raise out.not_started_error(code)
         return CommandResult(code, bytes(out.captured), err.text, lost)
-    except (EOFError, SSHException):
+    except EOFError, SSHException:
         if not is_transport_closed(channel.get_transport()):
             raise
         return CommandResult(-1, bytes(out.captured), "the connection was lost", connection_lost=True)

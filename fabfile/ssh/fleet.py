@@ -15,7 +15,6 @@ from contextlib import suppress
 from queue import SimpleQueue
 from threading import Thread
 from types import TracebackType
-from typing import TypeVar
 
 from ..common.concurrency import get_interruptibly
 from ..common.errors import HostError
@@ -27,7 +26,6 @@ from ..facts.probe import parse_probe_output
 from ..workspace.vault.store import Vault
 from .remote import Remote
 
-T = TypeVar("T")
 # High enough to hide the latency of distant hosts. `connect.login_throttle` protects each sshd and jump host.
 MAX_PARALLEL_HOSTS = 128
 # Large uploads share the operator's bandwidth, so too many at once would starve each other.
@@ -69,7 +67,7 @@ def close_spare_remotes() -> None:
         _spare_remotes.popitem()[1].close()
 
 
-def for_each_host(
+def for_each_host[T](
     remotes: Iterable[Remote],
     work: Callable[[Remote], T],
     on_done: Callable[[Remote, T | HostError], None] | None = None,
@@ -109,7 +107,7 @@ def for_each_host(
     return {n: results[n] for n in order if n in results}, [errors[n] for n in order if n in errors]
 
 
-def _run_worker(
+def _run_worker[T](
     work: Callable[[Remote], T], waiting: deque[Remote], finished: SimpleQueue[tuple[Remote, Callable[[], T]]]
 ) -> None:
     """Process hosts until none are left. Each outcome is queued as a callable that returns the result or raises."""

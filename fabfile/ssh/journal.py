@@ -13,12 +13,12 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from heapq import heappop, heappush
 from itertools import count
 from queue import Empty, Queue
 from threading import Thread
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
@@ -27,8 +27,6 @@ from ..common.errors import HostError, InputError, parsing_host_data
 from .execute import CommandLimits, CommandResult
 from .fleet import for_each_host
 from .remote import Remote
-
-T = TypeVar("T")
 
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _MAX_QUEUED_LINES = 1000  # a full queue applies backpressure to the hosts
@@ -141,7 +139,7 @@ def parse_time_option(text: str, name: str = "--since") -> str:
         return f"-{sum(int(n) * _SECONDS_PER_UNIT[unit] for n, unit in re.findall(r'([0-9]+)(.)', text))}s"
     try:
         return f"@{datetime.fromisoformat(text).timestamp():.0f}"
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise InputError(
             [f"{name} {text!r}: must be a duration, such as 10m or 2h, or a time"], f"{name} '2026-01-31 09:30'"
         ) from None
@@ -188,7 +186,7 @@ def _parse_line(host: str, text: str) -> JournalLine:
         message = entry.get("MESSAGE")
         if isinstance(message, list):  # journald encodes binary data as a list of byte values
             message = bytes(message).decode("utf-8", "replace")
-        at = datetime.fromtimestamp(int(entry["__REALTIME_TIMESTAMP"]) / 1e6, timezone.utc)  # rejects an impossible time
+        at = datetime.fromtimestamp(int(entry["__REALTIME_TIMESTAMP"]) / 1e6, UTC)  # rejects an impossible time
         return JournalLine(
             host=host,
             at=at.timestamp(),
@@ -205,7 +203,7 @@ def _parse_priority(entry: dict[str, Any]) -> int:
     return int(value) if isinstance(value, str) and re.fullmatch("[0-7]", value) else INFO_PRIORITY
 
 
-class ReorderBuffer(Generic[T]):
+class ReorderBuffer[T]:
     """A buffer that delays lines briefly, so that earlier lines from other hosts can arrive and be emitted first.
 
     The caller supplies all times: `at` is by the hosts' clocks, and `now` is by the caller's monotonic clock.

@@ -57,7 +57,7 @@ def parse_state(content: bytes, origin: str) -> ClusterState | None:
             return _build_state(data) if data["format"] == CLUSTER_FORMAT else None
     except UnknownFieldError:
         pass
-    except (ValueError, KeyError, TypeError, NexusError):
+    except ValueError, KeyError, TypeError, NexusError:
         return None
     message = f"{origin}: a newer version of Nexus Ops wrote the cluster's state"
     raise RefusedError(Refusal.CLUSTER_FORMAT, message, "upgrade Nexus Ops")

@@ -51,7 +51,7 @@ def read_recovery_key(file: Path) -> str | None:
     """Return the recovery key in a file, or None if it has none or is unreadable."""
     try:
         match = _KEY_LINE.search(decode_text(file.read_bytes(), display_path(file), foreign=True))
-    except (OSError, NotUtf8Error):  # an export is binary
+    except OSError, NotUtf8Error:  # an export is binary
         return None
     return match[1] if match else None
 

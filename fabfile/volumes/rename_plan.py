@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import qualified_name
@@ -29,7 +28,6 @@ from ..config.model.versions import is_rolled_back, version_digest
 from .checks import plan_backup, refuse_replicated, refuse_standby, require_single_host
 from .model import PERSISTENT_HOLDS, Placement, VolumeSurvey
 
-T = TypeVar("T")
 Values = Mapping[str, bytes]  # by KV key
 
 _MAX_NAME_LENGTH = 63  # as in services.yml
@@ -226,6 +224,6 @@ def _desired(values: Values) -> DesiredServices:
     return try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
 
 
-def _below(values: Values, prefix: str, message_type: type[T]) -> dict[str, T]:
+def _below[T](values: Values, prefix: str, message_type: type[T]) -> dict[str, T]:
     decoded = ((key, try_decode(message_type, value)) for key, value in values.items() if key.startswith(prefix))
     return {key.removeprefix(prefix): message for key, message in decoded if message}

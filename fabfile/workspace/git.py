@@ -184,5 +184,5 @@ def _run_git(directory: Path, *args: str, stdin: str = "") -> str | None:
             timeout=_GIT_TIMEOUT,
             check=True,
         ).stdout
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return None

@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from itertools import product
 from pathlib import Path
@@ -339,7 +339,7 @@ def measure_backups(database: Postgres, gigabytes: int, runs: int, seconds: int,
             rates = {continuous: write_rate(continuous) for continuous in order}
             results.write_rates.append((rates[False], rates["7d"]))
         _wait_for_range(lab, volume)  # heavy writes can leave a gap
-        target = datetime.now(timezone.utc).isoformat(" ", "seconds")
+        target = datetime.now(UTC).isoformat(" ", "seconds")
         [dump] = json.loads(lab.inv("volume.backup", volume, "--json", timeout=_RESTORE_TIMEOUT).stdout)["backups"]
         _wait_for_range(lab, volume)
         results.restores["by hand"] = _recover_by_hand(lab, node, volume, target)

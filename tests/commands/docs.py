@@ -11,7 +11,7 @@ from fabfile.common.errors import NexusError
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console.command import command
 from fabfile.console.output import print_message
-from tests.commands.testing import CAN_BUILD_SITE, SITE_STEP
+from tests.commands.testing import SITE_STEP
 
 
 @command()
@@ -25,11 +25,6 @@ def docs(c: Context, debug: bool = False) -> None:
             path.parent.mkdir(parents=True, exist_ok=True)
             write_atomically(path, text.encode(), 0o644)
             print_message(f"{path.relative_to(RESOURCES_DIR)}: written")
-    if not CAN_BUILD_SITE:
-        raise NexusError(
-            "the reference is up to date, but building the site requires Python 3.11 or later",
-            "remove .venv, then run NEXUS_PYTHON=python3.11 ./inv docs",
-        )
     if subprocess.run([sys.executable, "-m", *SITE_STEP.arguments], cwd=RESOURCES_DIR).returncode:
         raise NexusError("the site failed to build", "fix the problems above, then run ./inv docs again")
     print_message("The site is in build/site. To preview it: .venv/bin/zensical serve")

@@ -94,7 +94,6 @@ class Result:
 
 # Without --clean, a build could reuse cached pages and miss their broken links.
 SITE_STEP = Step("docs", ("zensical", "build", "--strict", "--clean"))
-CAN_BUILD_SITE = sys.version_info >= (3, 11)  # required by Zensical
 
 
 def _all_steps(only: str = "") -> dict[str, Step]:
@@ -106,7 +105,7 @@ def _all_steps(only: str = "") -> dict[str, Step]:
         Step("lint", ("ruff", "check", ".")),
         Step("format", ("ruff", "format", "--check", ".")),
         Step("types", ("mypy",), background=True),
-        *([SITE_STEP] if CAN_BUILD_SITE else []),
+        SITE_STEP,
     ]
     features = sorted({module.parent.name for module in (RESOURCES_DIR / "tests/e2e").glob("*/test_*.py")})
     waiting = _parallel(2 * _CORES)  # many of these tests wait for a subprocess, which would leave the cores partly idle

@@ -74,7 +74,7 @@ class Writers:
                     self.acknowledged[number] = time.monotonic()
                     if not response.will_close:
                         continue
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 pass
             if connection:
                 connection.close()

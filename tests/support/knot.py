@@ -117,7 +117,7 @@ def _knotd() -> list[str]:
         try:
             if not root.exists():
                 _unpack(root)
-        except (FileNotFoundError, subprocess.SubprocessError):
+        except FileNotFoundError, subprocess.SubprocessError:
             return []
     libraries = ":".join({str(path.parent) for path in root.rglob("lib*.so.*")})
     return ["env", f"LD_LIBRARY_PATH={libraries}", str(root / "usr/sbin/knotd")]

@@ -27,5 +27,5 @@ def has_exited(pid: int) -> bool:
         return state.strip()[:1] in ("", "Z")
     try:
         return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):  # the second if it is reaped between open() and read()
+    except FileNotFoundError, ProcessLookupError:  # the second if it is reaped between open() and read()
         return True

@@ -37,7 +37,7 @@ def checked_out(commit: str, directory: Path) -> Iterator[Path]:
     """
     try:
         git("cat-file", "-e", f"{commit}^{{commit}}")
-    except (subprocess.CalledProcessError, FileNotFoundError):
+    except subprocess.CalledProcessError, FileNotFoundError:
         pytest.skip(f"commit {commit} is not in this checkout; run `git fetch --unshallow`")
     git("worktree", "add", "--detach", str(directory), commit)
     try:

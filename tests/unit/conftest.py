@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 import threading
-import time
 from collections.abc import Generator
 from typing import Any
 
@@ -17,7 +16,6 @@ __all__ = ["_unreachable_managers", "run_cli"]
 
 _ALLOWED_PROGRAMS = ("git", "ssh", "lint-imports")  # they only read or write files; `ssh -G` prints its configuration
 _running = threading.local()  # in the test's own thread, because one that an integration test has left may still sleep
-_sleep = time.sleep
 
 
 def _refuse(action: str) -> None:
@@ -30,20 +28,15 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
         _refuse("listen on a socket")
     elif event == "subprocess.Popen" and (program := os.path.basename(os.fsdecode(arguments[0]))) not in _ALLOWED_PROGRAMS:
         _refuse(f"run {program}")
-
-
-def _checked_sleep(seconds: float) -> None:
-    if seconds > 0 and sys._getframe(1).f_globals["__name__"] != "subprocess":  # it polls a program with a timeout
-        _refuse("sleep")
-    _sleep(seconds)
+    elif event == "time.sleep" and arguments[0] > 0 and sys._getframe(1).f_globals["__name__"] != "subprocess":
+        _refuse("sleep")  # subprocess may, because it polls a program with a timeout
 
 
 sys.addaudithook(_audit)
-time.sleep = _checked_sleep  # it has an audit event only since Python 3.13
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None, None, None]:
+def pytest_runtest_call() -> Generator[None]:
     _running.is_unit_test = True
     try:
         return (yield)

@@ -110,7 +110,6 @@ def pure_modules() -> list[Path]:
     return sorted(matched | listed)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="import-linter needs Python 3.11")
 def test_import_contracts_hold() -> None:
     """The contracts are in pyproject.toml."""
     result = subprocess.run(

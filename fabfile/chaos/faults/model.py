@@ -9,16 +9,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from ...config.model.cluster import Role
 from ..limits import DrillGuarantee
 
 # The forms of `--target`: a host name, `one`, ..., `minority[:ROLE]`, `majority[:ROLE]`, `two[:ROLE]`,
 # `all:ROLE`, `label:NAME=VALUE`, `service:NAME[@HOST]`.
-TargetKind: TypeAlias = Literal[
-    "host", "one", "primary", "raft-leader", "minority", "majority", "two", "all", "label", "service"
-]
+type TargetKind = Literal["host", "one", "primary", "raft-leader", "minority", "majority", "two", "all", "label", "service"]
 ANY_TARGET: tuple[TargetKind, ...] = (
     "host",
     "one",
@@ -42,7 +40,7 @@ TARGET_FORMS: Mapping[str, str] = {
     "service": "service:NAME[@HOST]",
 }
 # A host requirement. The fault script checks it before it changes anything.
-Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3", "clock", "reboot"]
+type Capability = Literal["nft", "netem", "docker", "fallocate", "python3", "clock", "reboot"]
 # How a drill detects that the fault took effect:
 #   instance_not_passing: the target instance is not reported as passing.
 #   member_failed: Consul reports every target host as failed.
@@ -51,7 +49,7 @@ Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3"
 #   service_waits: the cluster reports why the target service is waiting, as shown in `service.list` and the events.
 #   version_reverted: the primary has reverted the target service's new version and removed its instances.
 #   none: no detection is required.
-Detection: TypeAlias = Literal[
+type Detection = Literal[
     "instance_not_passing",
     "member_failed",
     "primary_changed",
@@ -65,21 +63,21 @@ Detection: TypeAlias = Literal[
 #   steady_elsewhere: the same without the target hosts. Every service has all its instances, and there is a primary.
 #   steady_after: the fault stays for `hold` seconds. The time is measured from the undo until the full steady state.
 #   writable: a new leader of the database has acknowledged one of the drill's rows.
-Recovery: TypeAlias = Literal["steady", "steady_elsewhere", "steady_after", "writable"]
+type Recovery = Literal["steady", "steady_elsewhere", "steady_after", "writable"]
 # What is unavailable during the fault, on its target hosts or for its target service.
-Loss: TypeAlias = Literal["instances", "quorum", "balancer", "primary"]
+type Loss = Literal["instances", "quorum", "balancer", "primary"]
 # The hosts that a target host is partitioned from: none, those outside the target, or all others.
-PeerScope: TypeAlias = Literal["none", "outside", "others"]
+type PeerScope = Literal["none", "outside", "others"]
 # How the fault is injected:
 #   script: the fault script injects it on the host, and a timer there undoes it.
 #   wipe: everything that Nexus Ops manages on the host is permanently deleted.
 #   commands: the operator commands are the fault.
-Injection: TypeAlias = Literal["script", "wipe", "commands"]
+type Injection = Literal["script", "wipe", "commands"]
 # When a special case applies:
 #   on_primary: the primary runs on a target host.
 #   breaks_quorum: the remaining managers are not a majority.
 #   (argument, value): the drill was run with this argument value.
-Condition: TypeAlias = Literal["on_primary", "breaks_quorum"] | tuple[str, str]
+type Condition = Literal["on_primary", "breaks_quorum"] | tuple[str, str]
 
 _INTEGER_PATTERN = re.compile(r"-?(0|[1-9][0-9]{0,8})")
 

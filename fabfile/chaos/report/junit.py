@@ -6,7 +6,7 @@ FAIL is reported as a failure. UNKNOWN and ABORTED are reported as errors, becau
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from xml.etree import ElementTree as Xml
 
 from ...common.formatting import format_exact_seconds, format_seconds, sanitize_line
@@ -82,6 +82,6 @@ def _join_lines(texts: Sequence[str]) -> str:
 
 def _format_timestamp(started_at: float) -> str:
     try:
-        return datetime.fromtimestamp(started_at, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S")
-    except (ValueError, OverflowError, OSError):
+        return datetime.fromtimestamp(started_at, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+    except ValueError, OverflowError, OSError:
         return "1970-01-01T00:00:00"  # the attribute must be a valid time, and a corrupt record must not block the report

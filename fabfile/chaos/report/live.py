@@ -110,7 +110,7 @@ class LiveView:
     def _try_write(self, write: Callable[[], None]) -> None:
         try:
             write()
-        except (OSError, ValueError):  # stderr is closed, or is a broken pipe
+        except OSError, ValueError:  # stderr is closed, or is a broken pipe
             self._stderr_gone = True
 
 

@@ -9,7 +9,7 @@ import math
 import unicodedata
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal
 
 _NARROW_CHARACTERS = frozenset(" iljtfI.,:;'|!()[]/-·")
 _MIN_MS = 0.1  # faster requests are drawn at this value, because a log scale has no zero
@@ -77,7 +77,7 @@ class Path:
     css_class: str
 
 
-Shape: TypeAlias = Text | Rect | Line | Path
+type Shape = Text | Rect | Line | Path
 
 
 @dataclass(frozen=True, slots=True)

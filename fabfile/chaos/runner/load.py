@@ -97,7 +97,7 @@ class ConnectionPool:
         try:
             try:
                 response = _begin_get(connection, self._target, {})
-            except (ConnectionError, ssl.SSLEOFError):
+            except ConnectionError, ssl.SSLEOFError:
                 if not may_retry:
                     raise
                 connection.close()
@@ -164,7 +164,7 @@ def _is_open(sock: socket.socket) -> bool:
     sock.settimeout(0)
     try:
         sock.recv(1)
-    except (BlockingIOError, ssl.SSLWantReadError):
+    except BlockingIOError, ssl.SSLWantReadError:
         return True
     except OSError:
         return False

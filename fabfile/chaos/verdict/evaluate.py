@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
-from typing import TypeAlias
 
 from ...common.formatting import format_count, format_exact_seconds, format_milliseconds, format_seconds
 from ...config.model.objective import Objective
@@ -22,7 +21,7 @@ from ..limits import DrillGuarantee, Verdict, compare_to_limit
 from .record import ObservedOutage, RequestStats, RowStats, Sample
 
 # (event, measured seconds, limit in seconds)
-TimeMeasurements: TypeAlias = Iterable[tuple[str, float | None, float | None]]
+type TimeMeasurements = Iterable[tuple[str, float | None, float | None]]
 # (name, measured value, limit, whether the limit was met)
 ObjectiveResult = tuple[str, str, str, bool]
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple, TypeAlias, get_args
+from typing import Literal, NamedTuple, get_args
 
 from nexus_agents.protocol.codec import TIMESTAMP, from_data, wire
 
@@ -19,8 +19,8 @@ from ...config.model.objective import Objective
 from ...health.history import Trace
 from ..limits import DrillGuarantee, Verdict
 
-EventKind: TypeAlias = Literal["phase", "fault", "detected", "recovered", "healed", "primary", "event", "abort", "note"]
-Prediction: TypeAlias = Literal["none", "failover", "down"]
+EventKind = Literal["phase", "fault", "detected", "recovered", "healed", "primary", "event", "abort", "note"]
+Prediction = Literal["none", "failover", "down"]
 VERDICTS: tuple[Verdict, ...] = get_args(Verdict)
 
 

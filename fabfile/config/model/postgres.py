@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from nexus_agents.protocol.postgres import PARAMETER_PREFIX as PARAMETER_PREFIX
 from nexus_agents.protocol.postgres import PROGRAMS as PROGRAMS
@@ -57,8 +56,6 @@ INTERNAL_VARIABLES = (
 )
 PASSWORD_VARIABLE = "POSTGRES_PASSWORD"  # the owner's
 ADMIN_PASSWORD_VARIABLE = "NEXUS_PG_ADMIN_PASSWORD"
-
-Spec = TypeVar("Spec", bound=ServiceSpec)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +113,7 @@ def recipe_of(spec: ServiceSpec) -> int:
     return int(spec.env.get(RECIPE_VARIABLE, 1))
 
 
-def apply_layout(spec: Spec, layout: Layout) -> Spec:
+def apply_layout[Spec: ServiceSpec](spec: Spec, layout: Layout) -> Spec:
     """Return a proxy or a member with the layout's generation and host."""
     if spec.group is None:
         return spec

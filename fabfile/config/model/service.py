@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 from nexus_agents.protocol.backups import BackupPolicies
@@ -56,7 +56,6 @@ KEY_TO_PARENT_FIELD: Mapping[str, str] = {
 }
 
 ARCH_PLACEHOLDER = "{arch}"  # in `source` and its build command
-Message = TypeVar("Message", ServiceSpec, Route)
 
 
 class UpdateOrder(StrEnum):
@@ -259,7 +258,7 @@ class Service(ServiceSpec):
         return host.has_role("worker") and not host.missing_labels(self.labels)
 
 
-def _as_message(message_type: type[Message], value: Message) -> Message:
+def _as_message[Message: (ServiceSpec, Route)](message_type: type[Message], value: Message) -> Message:
     """Copy the protocol's fields, and drop those that only the operator may see."""
     return message_type(**{item.name: getattr(value, item.name) for item in fields(message_type)})
 

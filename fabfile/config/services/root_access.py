@@ -55,7 +55,7 @@ class _MountRule:
         def overlapping(patterns: str) -> Iterator[PurePosixPath]:
             # `map` stops at the shorter path, so this matches ancestors as well as descendants.
             parsed = map(PurePosixPath, patterns.split())
-            return (pattern for pattern in parsed if all(map(fnmatchcase, source.parts, pattern.parts)))
+            return (pattern for pattern in parsed if all(map(fnmatchcase, source.parts, pattern.parts, strict=False)))
 
         is_safe = any(len(pattern.parts) <= len(source.parts) for pattern in overlapping(self.safe))
         return any(overlapping(self.paths)) and not is_safe

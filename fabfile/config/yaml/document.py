@@ -324,7 +324,7 @@ class _NodeConverter:
         self.spellings[path] = node.value
         try:
             value = getattr(self._constructor, f"construct_yaml_{kind}")(node)
-        except (ValueError, LookupError, AttributeError, TypeError, ArithmeticError):
+        except ValueError, LookupError, AttributeError, TypeError, ArithmeticError:
             return AmbiguousScalar(node.value, f"an invalid {kind}")
         is_plain = kind in ("bool", "null") or (kind != "timestamp" and PLAIN_NUMBER.fullmatch(node.value))
         return value if is_plain else AmbiguousScalar(node.value, describe_scalar(value))

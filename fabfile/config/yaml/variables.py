@@ -206,7 +206,7 @@ class _Dotenv:
 def _load_dotenv(read: FileReader, lookup: VariableLookup) -> _Dotenv:
     try:
         data = read(DOTENV_FILE)
-    except (FileNotFoundError, IsADirectoryError):  # `.env` is also a usual name for a Python virtual environment
+    except FileNotFoundError, IsADirectoryError:  # `.env` is also a usual name for a Python virtual environment
         return _Dotenv({})
     except PrivateKeyError as error:  # the file itself is not uploaded
         data = error.content

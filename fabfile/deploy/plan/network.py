@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import cache
-from typing import TypeVar
 
 from ...facts.identity import consul_address
 from ...facts.manifest import Manifest
@@ -18,7 +17,6 @@ from ...facts.paths import FIREWALL_PATHS, FIREWALL_UNIT, MESH_PEERS_FILE, MESH_
 from ...network.peers import parse_peers
 from .diff import HostPlan, diff_host
 
-T = TypeVar("T")
 _PATHS = frozenset((*FIREWALL_PATHS, *NETWORK_PATHS))
 _UNITS = (FIREWALL_UNIT, NETWORK_UNIT, MESH_UNIT)
 
@@ -83,7 +81,7 @@ def network_only_plan(plan: HostPlan, facts: Facts) -> HostPlan | None:
     )
 
 
-def _combine(
+def _combine[T](
     desired: Iterable[T], deployed: Iterable[T], key: Callable[[T], str], included: Collection[str]
 ) -> tuple[T, ...]:
     """Take the included items from `desired` and the others from `deployed`.

@@ -158,7 +158,7 @@ def parse_plan(content: bytes) -> SavedPlan:
         inputs = {name: _require_str(value) for name, value in dict(data["inputs"]).items()}
         steps, pulled_at = tuple(map(_require_str, data["steps"])), int(data.get("pulled_at", 0))
         return SavedPlan(**texts, at=int(data["at"]), inputs=inputs, steps=steps, pulled_at=pulled_at)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise JsonError("is a corrupt plan file") from None
 
 

@@ -45,7 +45,7 @@ def _parse_state_line(text: str) -> Any:
     """Parse a line of JSON. Returns None for a corrupt line, which the agents also ignore."""
     try:
         return json.loads(text or "null")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

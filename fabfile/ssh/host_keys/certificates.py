@@ -51,6 +51,6 @@ def _load_signed_certificate(line: str) -> serialization.SSHCertificate:
         if isinstance(certificate, serialization.SSHCertificate):
             certificate.verify_cert_signature()
             return certificate
-    except (InvalidSignature, UnsupportedAlgorithm, ValueError, AssertionError):
+    except InvalidSignature, UnsupportedAlgorithm, ValueError, AssertionError:
         pass
     raise ValueError("is malformed or has an invalid signature")

@@ -60,7 +60,7 @@ class KnownHostsEntry:
         """The key in SSH wire format, or None if it is not a valid key of the declared type."""
         try:
             blob = base64.b64decode(self.key, validate=True)
-        except (ValueError, binascii.Error):
+        except ValueError, binascii.Error:
             return None
         kind = self.key_type.encode(errors="surrogateescape")
         return blob if blob[:4] == len(kind).to_bytes(4, "big") and blob[4 : 4 + len(kind)] == kind else None
@@ -88,7 +88,7 @@ def _compile_host_pattern(text: str) -> re.Pattern[str]:
 def _matches_hashed_name(names: str, name: str) -> bool:
     try:
         salt, digest = (base64.b64decode(part) for part in names.split("|")[2:4])
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         return False
     return hmac.compare_digest(hmac.new(salt, name.encode(), hashlib.sha1).digest(), digest)
 
@@ -141,7 +141,7 @@ def read_known_hosts(file: Path) -> KnownHosts:
             return KnownHosts("")  # for example /dev/null; reading a pipe would block forever
         with _read_lock:  # all connections start at once, and only one should parse the file
             return _read_cached(file, info.st_mtime_ns, info.st_size, info.st_ino)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return KnownHosts("")
     except OSError as error:
         reason, hint = explain_read_error(file, error)

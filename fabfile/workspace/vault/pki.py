@@ -62,7 +62,7 @@ def issue_certificate(authority: KeyPair, names: Sequence[str]) -> KeyPair:
 def days_left(cert: str) -> int:
     """Return the number of whole days until a certificate expires. It is negative after expiry."""
     end = x509.load_pem_x509_certificate(cert.encode()).not_valid_after_utc
-    return (end - datetime.datetime.now(datetime.timezone.utc)).days
+    return (end - datetime.datetime.now(datetime.UTC)).days
 
 
 def read_certificate(pem: bytes) -> tuple[tuple[str, ...], float, float]:
@@ -78,7 +78,7 @@ def read_certificate(pem: bytes) -> tuple[tuple[str, ...], float, float]:
 def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, serial: int, days: int
 ) -> x509.CertificateBuilder:
-    now = datetime.datetime.now(datetime.timezone.utc)
+    now = datetime.datetime.now(datetime.UTC)
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

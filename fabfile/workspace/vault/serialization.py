@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, fields
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.errors import format_key_path
 from ...common.strict_json import JsonError, parse_json_object
@@ -18,7 +18,6 @@ from ...config.model.network import MeshNode
 from ...config.model.secrets import KeyPair, Secrets, ServiceSecret, ServiceSecrets, Token
 from ...config.services.keys.secrets import validate_secret_value
 
-T = TypeVar("T")
 FieldPath = tuple[str | int, ...]
 _OPTIONAL_FIELDS: Mapping[type, tuple[str, ...]] = {  # an export of any version must still open its backups
     Secrets: ("serial", "spare", "services", "snapshots", "mesh"),
@@ -69,7 +68,7 @@ def _check_fields(raw: Any, kind: type, path: FieldPath) -> Mapping[str, Any]:
     return raw
 
 
-def _parse_mapping(raw: Any, path: FieldPath, parse_value: Callable[[Any, FieldPath], T]) -> dict[str, T]:
+def _parse_mapping[T](raw: Any, path: FieldPath, parse_value: Callable[[Any, FieldPath], T]) -> dict[str, T]:
     if not isinstance(raw, dict):
         raise _field_error(path, "must be a JSON object")
     return {_parse_string(name, path): parse_value(value, (*path, name)) for name, value in raw.items()}

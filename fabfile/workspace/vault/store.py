@@ -14,7 +14,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from secrets import token_bytes
-from typing import TypeVar
 
 from pyrage import x25519
 
@@ -31,7 +30,6 @@ from .mesh import add_missing_nodes, without_keys
 from .pki import create_authority, issue_certificate
 from .storage import SecretStorage
 
-T = TypeVar("T")
 _RESTORE_HINT = "make a manager reachable, which has a copy; or run inv secrets.import FILE --replace"
 
 
@@ -175,7 +173,7 @@ def _is_reusable(pair: KeyPair, names: tuple[str, ...], secrets: Secrets) -> boo
     return pair.names == names and pair.issuer in {KeyPair(cert, "").fingerprint for cert in secrets.trusted}
 
 
-def _sort_by_key(items: dict[str, T]) -> dict[str, T]:
+def _sort_by_key[T](items: dict[str, T]) -> dict[str, T]:
     return dict(sorted(items.items()))
 
 

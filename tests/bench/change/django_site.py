@@ -22,29 +22,29 @@ def build(directory: Path, node: str, progress: Progress) -> None:
     """Create the site with a migrated SQLite database, unless it exists with the same requirements.
 
     Raises:
-        NexusError: A step failed, or the Python of this lab node cannot load this Python's compiled packages.
+        NexusError: A step failed, or this machine lacks the lab node's Python version, for which packages are compiled.
     """
     host_python = run_on_node(node, "python3 -c 'import sysconfig; print(sysconfig.get_python_version())'").strip()
-    if host_python != f"{sys.version_info.major}.{sys.version_info.minor}":
-        raise NexusError(f"the site must be built with the lab's Python {host_python}", "run ./inv with that version")
+    python = shutil.which(f"python{host_python}")
+    if python is None:
+        raise NexusError(f"the site must be built with the lab's Python {host_python}", "install that version on your PATH")
     requirements, stamp = FILES / "requirements.txt", directory / "requirements.txt"
     if not stamp.exists() or stamp.read_bytes() != requirements.read_bytes():
         progress("building the Wagtail site")
         shutil.rmtree(directory, ignore_errors=True)
         (directory / "app").mkdir(parents=True)
-        _python(directory, "-m", "pip", "install", "--no-compile", "--target", "lib", "-r", str(requirements))
-        _python(directory, "lib/bin/wagtail", "start", "mysite", "app")
+        install = ("install", "--no-compile", "--target", "lib", "-r", str(requirements))
+        _python(sys.executable, directory, "-m", "pip", "--python", python, *install)
+        _python(python, directory, "lib/bin/wagtail", "start", "mysite", "app")
         for command in ("migrate", "collectstatic"):
-            _python(directory, "app/manage.py", command, "--no-input")
+            _python(python, directory, "app/manage.py", command, "--no-input")
         shutil.copy(requirements, stamp)
     shutil.copy(FILES / "serve.py.txt", directory / "app/serve.py")
 
 
-def _python(directory: Path, *arguments: str) -> None:
+def _python(python: str, directory: Path, *arguments: str) -> None:
     env = {**os.environ, "PYTHONPATH": str(directory / "lib"), "PYTHONDONTWRITEBYTECODE": "1"}
-    result = subprocess.run(
-        [sys.executable, *arguments], cwd=directory, env=env, capture_output=True, text=True, check=False
-    )
+    result = subprocess.run([python, *arguments], cwd=directory, env=env, capture_output=True, text=True, check=False)
     if result.returncode:
         raise NexusError(f"python {' '.join(arguments[:3])}: {last_line(result.stderr)}")
 

@@ -96,7 +96,7 @@ def request_site(path: str, domain: str = "site.lab.test", method: str = "GET", 
     """Send an HTTPS request to the load balancer. Returns None if there is no response."""
     try:
         return send_request(BALANCER, 443, domain, path, method, **options)  # type: ignore[arg-type]
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
 
 

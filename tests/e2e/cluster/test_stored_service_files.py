@@ -37,7 +37,7 @@ def served() -> tuple[str, bytes] | None:
     address = next(node.ssh for node in compose.NODES if node.name == HOST)
     try:
         response = send_request(address, 443, DOMAIN, "/PASSWORD")
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
     return response.text, response.certificate
 

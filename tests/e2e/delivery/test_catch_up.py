@@ -65,7 +65,7 @@ def prepare_version(lab: Lab, version: str) -> Served:
 def served() -> Served | None:
     try:
         responses = [send_request(BALANCER_ADDRESS, 443, f"{name}.lab.test", "/") for name in SERVICES]
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
     return [response.text for response in responses], responses[-1].certificate
 
@@ -73,7 +73,7 @@ def served() -> Served | None:
 def runs_on_origin(lab: Lab) -> bool:
     try:
         return service_hosts(lab, "code") == service_hosts(lab, "image") == [ORIGIN]
-    except (ValueError, TypeError):  # Consul is electing a leader
+    except ValueError, TypeError:  # Consul is electing a leader
         return False
 
 

@@ -28,7 +28,7 @@ SPARE = LoadTarget("198.18.7.17", HELLO.domain)
 def is_serving(target: LoadTarget) -> bool:
     try:
         return fetch(target, make_tls_context(target))[0] == 200
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
 
 

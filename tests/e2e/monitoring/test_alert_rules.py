@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography import x509
@@ -38,7 +38,7 @@ ALERTS = (
 
 def expiring_certificate(domain: str, days: int) -> tuple[str, str]:
     """Return a 60-day certificate that expires in `days` days, and its key, as PEM."""
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(timezone.utc)
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, domain)])
     certificate = (
         x509.CertificateBuilder()

@@ -24,5 +24,5 @@ def _host_events(host: str) -> str:
     try:
         argv = [*exec_argv(host), "sh", "-c", _COMMAND]
         return subprocess.run(argv, text=True, capture_output=True, timeout=10, check=False).stdout
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""

@@ -225,7 +225,7 @@ def eventually(
         try:
             if condition():
                 return time.monotonic() - started_at
-        except (AssertionError, ValueError, KeyError, StopIteration, NexusError):
+        except AssertionError, ValueError, KeyError, StopIteration, NexusError:
             pass
         time.sleep(0.2)
     raise AssertionError(f"timed out after {seconds} s: {describe()}")

@@ -38,7 +38,7 @@ def find_other_python() -> Python | None:
         try:
             result = subprocess.run([program, "-I", "-c", script], text=True, capture_output=True, timeout=20, check=True)
             version, prefix = json.loads(result.stdout)
-        except (OSError, subprocess.SubprocessError, ValueError):
+        except OSError, subprocess.SubprocessError, ValueError:
             continue
         if version != current and prefix not in ("/", "/usr", "/usr/local"):
             return Python(version, Path(prefix))

@@ -33,5 +33,5 @@ def is_serving(target: LoadTarget) -> bool:
     """Return whether the load balancer responds with 200. Handshakes fail until Caddy has issued the certificate."""
     try:
         return fetch(target, make_tls_context(target))[0] == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False

@@ -7,6 +7,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -20,7 +21,7 @@ _CONTAINER = "nexus-lab-workstation"
 _SUDO_CALLS, _CERTIFICATES = "/tmp/sudo-calls", "/etc/ssl/certs/ca-certificates.crt"
 # The user IDs differ from Debian's usual ones, and sudo only records that a test called it.
 _STEPS = f"""
-RUN apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-venv git
+RUN apt-get update -qq && apt-get install -y -qq --no-install-recommends git
 RUN useradd --create-home --uid 4242 dev && usermod --uid 77 daemon
 RUN printf '#!/bin/sh\\necho "$PYTEST_CURRENT_TEST" >>{_SUDO_CALLS}; exit 1\\n' >/usr/bin/sudo
 ENV PATH=/usr/local/bin:/usr/bin:/bin USER=dev
@@ -53,6 +54,10 @@ def workstation(docker_compose_file: str) -> Iterator[list[str]]:
     """The prefix of a command that runs a shell script as the user."""
     docker = engine.ensure_engine(nodes.STATE_DIRECTORY, log)
     options = ["--name", _CONTAINER, "--init", "--tmpfs=/dev/shm:exec,size=5g", *_download_options()]
+    if sys.base_prefix in ("/", "/usr", "/usr/local"):
+        pytest.skip("Debian 13's Python is too old, and this machine's cannot be mounted separately from its system")
+    python = Path(sys.executable).resolve()
+    options += [f"--volume={sys.base_prefix}:{sys.base_prefix}:ro", f"--env=NEXUS_PYTHON={python}"]
     docker.run("rm", "--force", _CONTAINER)
     docker.run("run", "--detach", *options, _ensure_image(docker), "sleep", "infinity")
     yield ["docker", "exec", "--interactive", _CONTAINER, "sh", "-ec"]

@@ -177,23 +177,23 @@ def test_invoke_configuration_is_ignored(checkout: Path, tmp_path: Path, text: s
 def test_missing_python_is_reported_and_leaves_no_venv(checkout: Path, minimal_path: Path) -> None:
     result = inv(checkout, "--help", path=minimal_path)
     assert (result.returncode, result.stdout) == (1, "")
-    assert "inv: Python 3.10 or newer was not found\nhint: " in result.stderr
+    assert "inv: Python 3.15 or newer was not found\nhint: " in result.stderr
     assert "NEXUS_PYTHON=" in result.stderr
     assert "Traceback" not in result.stderr
     assert not (checkout / ".venv").exists()
 
 
-def test_python_older_than_3_10_is_not_used(checkout: Path, minimal_path: Path) -> None:
+def test_python_older_than_3_15_is_not_used(checkout: Path, minimal_path: Path) -> None:
     write_program(minimal_path / "python3", "exit 1")
     result = inv(checkout, "--help", path=minimal_path)
     assert result.returncode == 1
-    assert "Python 3.10 or newer was not found" in result.stderr
+    assert "Python 3.15 or newer was not found" in result.stderr
 
 
 FAKE_PYTHON = """
 case "$*" in
   *version_info*) exit 0 ;;
-  -V) echo 'Python 3.12.0' ;;
+  -V) echo 'Python 3.15.0' ;;
   "-I -m venv "*) mkdir -p "$4/bin"; cp "$0" "$4/bin/python" ;;
   "-I -m pip "*) PIP ;;
   *) printf 'ran %s\\n' "$*" ;;
@@ -205,7 +205,7 @@ def test_first_run_creates_the_venv_and_later_runs_are_quiet(checkout: Path, min
     write_program(minimal_path / "python3", FAKE_PYTHON.replace("PIP", "exit 0"))
     first = inv(checkout, "plan", path=minimal_path)
     assert (first.returncode, first.stdout) == (0, f"ran -I {checkout}/fabfile/__main__.py plan\n")
-    assert "creating .venv with Python 3.12.0" in first.stderr
+    assert "creating .venv with Python 3.15.0" in first.stderr
     assert (checkout / ".venv/.stamp").read_bytes() == (checkout / "requirements.lock").read_bytes()
     second = inv(checkout, "plan", path=minimal_path)
     assert (second.stdout, second.stderr) == (first.stdout, "")
@@ -238,7 +238,7 @@ def test_runtime_lock_has_only_the_runtime_dependencies() -> None:
     while pending:
         requirement = Requirement(pending.pop())
         name = canonicalize_name(requirement.name)
-        oldest = {"extra": "", "python_version": "3.10", "python_full_version": "3.10.0"}
+        oldest = {"extra": "", "python_version": "3.15", "python_full_version": "3.15.0"}
         if name not in needed and (requirement.marker is None or requirement.marker.evaluate(oldest)):
             needed.add(name)
             pending += requires(name) or []

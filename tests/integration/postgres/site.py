@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from fabfile.config.model.application import application_in, desired_application
 from fabfile.config.model.postgres import MEMBER_STATUS, find_databases
@@ -37,7 +37,6 @@ from tests.support.hosts.directory_hosts import DirectoryRemote
 from tests.support.samples.cluster import SECRETS, bare_facts, make_cluster
 from tests.support.samples.plans import parse_application
 
-T = TypeVar("T")
 WORKERS = ("w1", "w2", "w3", "w4")
 CLUSTER = make_cluster(m1="manager", **dict.fromkeys(WORKERS, "worker"))
 RUNNING = UnitFact("loaded", "active", "running", enabled=True)
@@ -125,7 +124,7 @@ class Site:
         remote.http = Api(self._consul)
         return remote
 
-    def _call(self, killed: threading.Event, call: Callable[..., T], *args: Any, **options: Any) -> T:
+    def _call[T](self, killed: threading.Event, call: Callable[..., T], *args: Any, **options: Any) -> T:
         with self._lock:
             if not killed.is_set():
                 result = call(*args, **options)
@@ -136,7 +135,7 @@ class Site:
             killed.set()
             raise Killed
 
-    def _request(self, killed: threading.Event, send: Callable[..., T], method: str, target: str, *args: Any) -> T:
+    def _request[T](self, killed: threading.Event, send: Callable[..., T], method: str, target: str, *args: Any) -> T:
         is_session = target.startswith("/v1/session/")  # that of a killed command would expire
         return send(method, target, *args) if is_session else self._call(killed, send, method, target, *args)
 

@@ -150,7 +150,7 @@ class RealConsul:
             connection.request(method, path, body)
             response = connection.getresponse()
             return response.status, int(response.getheader("X-Consul-Index") or 0), response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return 0, 0, b""
         finally:
             connection.close()

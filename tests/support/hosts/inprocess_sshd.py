@@ -46,7 +46,7 @@ def _copy(source: Any, sink: Any) -> None:
     try:
         while data := source.recv(65536):
             sink.sendall(data)
-    except (OSError, EOFError):
+    except OSError, EOFError:
         pass  # the other side closed it
     finally:
         with suppress(EOFError):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from hypothesis import settings
 from hypothesis import strategies as st
 
@@ -36,7 +34,7 @@ def maybe(strategy: st.SearchStrategy[object]) -> st.SearchStrategy[object]:
     return st.none() | strategy
 
 
-Numbers: TypeAlias = st.SearchStrategy[float]
+type Numbers = st.SearchStrategy[float]
 
 
 def traces(number: Numbers) -> st.SearchStrategy[Trace]:

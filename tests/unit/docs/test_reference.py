@@ -108,7 +108,7 @@ def test_terminal_description_names_the_linked_page() -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "versions"), [("docs/index.md", set()), ("docs/benchmarks.md", set()), ("README.md", {"3.10", "1.17", "1.1"})]
+    ("page", "versions"), [("docs/index.md", set()), ("docs/benchmarks.md", set()), ("README.md", {"3.15", "1.17", "1.1"})]
 )
 def test_figures_are_in_the_raw_results(page: str, versions: set[str]) -> None:
     """`versions` are the page's version numbers, which look like figures."""

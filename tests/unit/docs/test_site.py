@@ -9,10 +9,8 @@ import pytest
 from markdown_it import MarkdownIt
 
 from fabfile.common.resources import RESOURCES_DIR
-from tests.commands.testing import CAN_BUILD_SITE, SITE_STEP, full_steps
+from tests.commands.testing import SITE_STEP, full_steps
 from tests.support.markdown import DOCS_DIR, page_id
-
-pytestmark = pytest.mark.skipif(not CAN_BUILD_SITE, reason="the site generator requires Python 3.11")
 
 CONFIG = (RESOURCES_DIR / "zensical.toml").read_text()
 

@@ -60,7 +60,7 @@ def workers(names: str = "w1 w2 w3", *, down: str = "", arm: str = "", full: str
 
 def deployed(layout: Layout | None, *statuses: MemberStatus | None, **changes: Any) -> DatabaseState:
     found = find_databases(desired_services(database(layout)).services.values())["db"]
-    members, copies = tuple(map(Member, found.members, statuses)), COPIES if layout else {"w2": PLAIN}
+    members, copies = tuple(map(Member, found.members, statuses, strict=False)), COPIES if layout else {"w2": PLAIN}
     return replace(DatabaseState(deployed=found, placed="w2", copies=copies, members=members), **changes)
 
 

@@ -193,7 +193,7 @@ def validate_time_zone(value: object) -> str:
 def _is_known_time_zone(name: str) -> bool:
     try:
         ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         return False
     # A case-insensitive file system also finds europe/berlin, but the managers would not.
     return _time_zone_spellings().get(name.lower(), name) == name

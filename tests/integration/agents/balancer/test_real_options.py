@@ -103,7 +103,7 @@ def test_body_larger_than_max_body_is_rejected(balancer: Balancer, instance: tup
             for body in (b"x" * 65537, [b"x" * 4096] * 17):
                 try:
                     large = balancer.request("a.test", "/", "POST", body=body)
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     continue  # the connection was closed during the upload, so the response was lost
                 assert (large.status, large.text) == (413, "The request body is too large.\n")
             assert balancer.request("a.test", "/", "POST", body=b"x" * 65536).echoed["size"] == 65536

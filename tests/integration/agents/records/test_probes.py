@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
@@ -52,7 +52,7 @@ def test_balancer_cannot_prolong_a_probe_with_interim_responses() -> None:
 @pytest.mark.parametrize("days_left", [1, -1])
 def test_expired_certificate_counts_as_missing(days_left: int, tmp_path: Path) -> None:
     key, name = Ed25519PrivateKey.generate(), x509.Name.from_rfc4514_string(f"CN={APP}")
-    expiry = datetime.now(timezone.utc) + timedelta(days_left)
+    expiry = datetime.now(UTC) + timedelta(days_left)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1)
     certificate = builder.not_valid_before(expiry - timedelta(90)).not_valid_after(expiry).sign(key, None)
     private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

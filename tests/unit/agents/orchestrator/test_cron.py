@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -86,7 +86,7 @@ def test_hourly_schedule_matches_the_local_clock(hour: int, zone: str) -> None:
 
 
 def test_latest_due_after_a_year_long_outage() -> None:
-    until = datetime(2027, 1, 1, 0, 0, 30, tzinfo=timezone.utc).timestamp()
+    until = datetime(2027, 1, 1, 0, 0, 30, tzinfo=UTC).timestamp()
     first = next_due(schedule("* * * * *"), until - 365 * 86400)
     assert first is not None
     assert latest_due(schedule("* * * * *"), first, until) == until - 30

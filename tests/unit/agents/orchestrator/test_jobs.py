@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -30,7 +30,7 @@ from tests.support.messages import make_spec
 from tests.support.samples.placements import observed
 from tests.unit.agents.orchestrator.test_cron import schedule
 
-START = datetime(2026, 1, 1, tzinfo=timezone.utc).timestamp()
+START = datetime(2026, 1, 1, tzinfo=UTC).timestamp()
 DAY = 86400.0
 
 

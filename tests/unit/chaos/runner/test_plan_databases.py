@@ -37,7 +37,7 @@ def with_database(*statuses: MemberStatus | None) -> DrillInputs:
         replace(proxy, name=f"db-{n}", group=Group(name="db", member=n), labels={"host": host})
         for n, host in enumerate(HOSTS, 1)
     ]
-    members = tuple(map(Member, specs, statuses))
+    members = tuple(map(Member, specs, statuses, strict=False))
     health = [service(m.name, None, m.host if m.is_ready else f"-{m.host}") for m in members]
     return replace(
         SNAPSHOT,

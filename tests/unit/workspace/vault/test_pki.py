@@ -18,7 +18,7 @@ from fabfile.config.model.secrets import KeyPair, certificate_dns_names
 from fabfile.workspace.vault import pki
 from fabfile.workspace.vault.pki import CA_DAYS, CERT_DAYS, create_authority, days_left, issue_certificate
 
-NOW = datetime.datetime.now(datetime.timezone.utc)
+NOW = datetime.datetime.now(datetime.UTC)
 DAY = datetime.timedelta(days=1)
 
 
@@ -101,7 +101,7 @@ def test_longest_host_name_gets_a_valid_certificate() -> None:
 
 def test_validity_period_matches_the_configured_days() -> None:
     """Certificates are backdated by a day to allow for clock skew."""
-    now = datetime.datetime.now(datetime.timezone.utc)
+    now = datetime.datetime.now(datetime.UTC)
     authority = create_authority("prod")
     for pair, days in (
         (authority, CA_DAYS),

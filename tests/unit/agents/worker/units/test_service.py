@@ -102,7 +102,7 @@ HOSTILE = (
 def is_valid(check: Any, value: object) -> bool:
     try:
         check(value)
-    except (Invalid, MultipleInvalid):
+    except Invalid, MultipleInvalid:
         return False
     return True
 
