@@ -34,6 +34,7 @@ PLAIN_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 _MAX_MERGE_DEPTH = 32  # length of a chain of merge keys
 _TAG_PREFIX = "tag:yaml.org,2002:"
 _SCALAR_TAGS = ("str", "value", "merge", "int", "float", "bool", "null", "timestamp")
+_DEPTH_LIMIT_MESSAGE = f"is nested more than {MAX_DEPTH} levels deep"
 _ALIAS_LIMIT_MESSAGE = f"aliases (*name) exceed the expansion limit of {MAX_NODES:,} values or {MAX_DEPTH} levels"
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x84\x86-\x9f\ud800-\udfff\ufffe\uffff]")
 _UNICODE_SPACE = re.compile(r"^ *(-|[\w.-]+:)?[\u00a0\u2000-\u200a\u202f\u3000]")  # where YAML expects a plain one
@@ -102,6 +103,8 @@ def describe_syntax_error(text: str, error: yaml.YAMLError) -> ValidationError:
     if space_line := _first_matching_line(text, _UNICODE_SPACE):
         return ValidationError((), "this line has a no-break or wide space; replace it with a plain one", space_line)
     context, problem = getattr(error, "context", None) or "", getattr(error, "problem", None) or str(error)
+    if "maximum nesting depth" in problem:  # LibYAML looks ahead, and can reach its own higher limit first
+        return ValidationError((), _DEPTH_LIMIT_MESSAGE, line)
     context_mark = getattr(error, "context_mark", None)
     if "quoted scalar" in context and context_mark and "end of stream" in problem:
         return ValidationError((), "the quote opened on this line is never closed", context_mark.line + 1)
@@ -226,7 +229,7 @@ def _check_limits(text: str) -> None:
         elif isinstance(event, yaml.CollectionEndEvent):
             weights.pop()
         if len(weights) > MAX_DEPTH:
-            raise _limit_error(f"is nested more than {MAX_DEPTH} levels deep", event.start_mark)
+            raise _limit_error(_DEPTH_LIMIT_MESSAGE, event.start_mark)
         if values > MAX_NODES:
             raise _limit_error(f"the file is too large: it has more than {MAX_NODES:,} values", event.start_mark)
 

@@ -98,7 +98,7 @@ class ImageArchive:
             existing: The first layers of the image as the host has them. They must include all that `blobs` lacks.
         """
         manifest, name = self.manifest(existing), self.image.name
-        entry = _descriptor(_MANIFEST_TYPE, manifest) | {"annotations": {"io.containerd.image.name": name}}
+        entry: dict[str, Any] = _descriptor(_MANIFEST_TYPE, manifest) | {"annotations": {"io.containerd.image.name": name}}
         paths = [_blob_path(layer["digest"]) for layer in json.loads(manifest)["layers"]]
         config_path = _blob_path(_digest(io.BytesIO(self.config)))
         for path, content in {

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -87,8 +86,7 @@ def test_release_state_is_parsed_from_unit_properties(unit_state: str, state: An
 
 
 def test_start_of_a_release_run_is_on_the_clock_that_counts_suspended_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(release_units, "time", SimpleNamespace(monotonic=lambda: 100))
-    monkeypatch.setattr(release_units, "now", lambda: 130)
+    monkeypatch.setattr(release_units, "suspended_time", lambda: 30)
     assert parse_run("1", {"ActiveState": "active", "ExecMainStartTimestampMonotonic": "12500000"}).started_at == 42.5
 
 
