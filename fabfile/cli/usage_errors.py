@@ -17,12 +17,10 @@ from ..console.options import describe_negative_number, suggest_option
 from .help.topics import TOPICS
 
 _MIN_SIMILARITY = 0.75  # allows two swapped letters in a word of four
-# Commands of other tools and of earlier releases, for which the most similar name is not the equivalent.
+# Commands of other tools, for which the most similar name is not the equivalent.
 _COMMON_GUESSES = {
     "version": "--version",
     "up": "deploy",
-    "ui": "consul-ui or dashboard",
-    "promote": "host.promote or postgres.switchover",
     "ps": "service.list",
     **{verb: f"service.{verb}" for verb in ("exec", "restart", "run", "scale")},
 }

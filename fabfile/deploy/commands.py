@@ -38,7 +38,6 @@ from .plan.resolve import resolve_rollback
 from .plan.saved import SavedPlan
 from .progress_views import JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary, roll_out
-from .standby import check_rollback_keeps_standbys
 from .views import plan_json, show_plan
 
 
@@ -248,15 +247,12 @@ def rollback(
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
         releases: dict[str, tuple[int, int]] = {}
-        with_other_agents = []
         for name, plan in deploy_plan.host_plans.items():
             if agents := next((change.desired for change in plan.files if change.path == AGENT_ZIPAPP), None):
-                with_other_agents.append(name)
                 releases |= fetch_releases([fleet[name]], STORE_DIRECTORY + agents.sha256)
         if outdated := too_old(releases):
             message = f"the previous agents of {min(outdated)} are too old for this cluster; nothing was changed"
             raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "fix the cause, then run inv deploy")
-        check_rollback_keeps_standbys(fleet, deploy_plan, {name: releases.get(name) for name in with_other_agents})
         risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
         progress.plan(DeployPlan(cluster, Observation(facts, errors), deploy_plan, data_risks=risks), diffs=True)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)

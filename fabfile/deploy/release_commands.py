@@ -14,14 +14,11 @@ from ..common.errors import HostError
 from ..common.formatting import Reporter
 from ..config.model.service import Published, Service
 from ..console.output import print_message
-from ..consul_client.kv import Delete, KvEntry, KvStore, Put
+from ..consul_client.kv import KvEntry, KvStore, Put
 from ..consul_client.published_services import read_published_services
-from ..health.agent_releases import fetch_releases
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .failure_log import print_failure_log
-
-_FIRST_RELEASE_WITH_REPEATS = (0, 7)  # an older primary skips the command of a version that has instances
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +115,7 @@ def fetch_undone_releases(servers: Sequence[Remote], services: Iterable[Service]
     return tuple(name for name, each in undone.items() if not each.is_repaired)
 
 
-def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report: Reporter) -> list[Put | Delete]:
+def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report: Reporter) -> list[Put]:
     """Return the KV writes that make the primary run these versions' release commands again.
 
     A command that has succeeded since the restore, or is still running, is skipped. Apply the writes in the transaction that
@@ -130,18 +127,14 @@ def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report
     if not specs:
         return []
     undone = _read_undone(KvStore(servers), [spec.name for spec in specs])
-    writes: list[Put | Delete] = []
-    is_supported = all(release >= _FIRST_RELEASE_WITH_REPEATS for release in fetch_releases(servers).values())
+    writes = []
     for spec in (spec for spec in specs if spec.name in undone and not undone[spec.name].is_repaired):
         key, each = keys.release_key(spec.name), undone[spec.name]
         if each.record and each.record.state is ReleaseState.RUNNING:  # replacing its record would lose its result
             if each.record.at <= each.marker.started_at:
                 report(f"warning: the release command of {spec.name} is still running; deploy again once it has ended")
-        elif is_supported:
-            writes.append(Put(key, repeat_request(spec.revision), index=each.record_index))
         else:
-            writes += [Delete(key)] if each.record and each.record.revision == spec.revision else []
-            report(f"warning: if {spec.name} already runs this version, its release command needs: inv deploy --hosts all")
+            writes.append(Put(key, repeat_request(spec.revision), index=each.record_index))
     return writes
 
 

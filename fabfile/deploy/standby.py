@@ -13,7 +13,6 @@ from nexus_agents.protocol.standby import StandbyRecord
 
 from ..common.errors import RefusedError
 from ..common.formatting import Reporter
-from ..common.refusals import Refusal
 from ..config.model.application import with_application
 from ..config.model.backups import describe_backup_stops
 from ..config.model.service import Published
@@ -22,20 +21,18 @@ from ..consul_client.kv import KvStore
 from ..facts.managers import reachable_managers, running_managers
 from ..network.packages import require_available
 from ..placement.capacity import Workload
-from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..volumes.model import VolumeSurvey, parse_placement
-from ..volumes.standby.hosts import PACKAGE, Requirement, fetch_images, list_applications
+from ..volumes.standby.hosts import PACKAGE, Requirement, fetch_images
 from ..volumes.standby.operations import StandbyVolumes, apply_plan
 from ..volumes.standby.plan import DEPLOY_HOLD, StandbyPlan, StandbyState, plan_standby
 from ..volumes.transfer import check_matching_uids
-from .plan.model import ClusterPlan, DeployPlan
+from .plan.model import DeployPlan
 from .plan.observe import fetch_workload
 from .plan.planner import published_after
 from .progress_views import ConsoleProgress
 from .supply import install_packages
-
-_FIRST_RELEASE = (0, 7)  # the first whose agents support standby volumes
 
 
 def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
@@ -116,7 +113,6 @@ def _fetch_state(
         workload=workload,
         placements={placement.name: placement for placement in placements},
         awaiting_data=_find_marked(servers, joining) if plan.observed.published else frozenset(),
-        awaiting_upgrade=frozenset(name for name, image in upgraded.items() if image.exists and not image.state),
     )
 
 
@@ -124,36 +120,6 @@ def _find_marked(servers: Sequence[Remote], volumes: Collection[str]) -> frozens
     """Return the volumes that a worker has marked as having had data. These volumes must not start empty."""
     stored = KvStore(servers).list_keys(keys.REPORTS) if volumes else ()
     return frozenset(name for name in volumes for key in stored if key == keys.volume_marker_key(keys.host_of(key), name))
-
-
-def check_rollback_keeps_standbys(fleet: Fleet, plan: ClusterPlan, releases: Mapping[str, tuple[int, int] | None]) -> None:
-    """Refuse a host rollback to agents that do not support standby volumes, if such volumes depend on the host.
-
-    Standby volumes depend on their active and standby hosts, where their services would stop, and on the managers, which
-    decide on a failover. Only the records on reachable hosts are checked.
-
-    Args:
-        releases: The major and minor version of the agents that the rollback would install, by host name. None if those
-            agents did not report it.
-
-    Raises:
-        RefusedError: The rollback would remove standby support from such a host.
-    """
-    losing = {name for name, release in releases.items() if release is None or release < _FIRST_RELEASE}
-    if not losing:
-        return
-    managers = {host.name for host in plan.cluster.hosts_with_role("manager")}
-    remotes = [fleet[name] for name in plan.facts]
-    applications = {app for apps in for_each_host(remotes, list_applications)[0].values() for app in apps}
-    for app in sorted(applications):
-        for image in fetch_images(remotes, app, ()).values():
-            if image.record.volumes and (needed := losing & {*managers, *image.record.hosts}):
-                raise RefusedError(
-                    Refusal.ROLLBACK_UNSUPPORTED,
-                    f"the previous agents of {', '.join(sorted(needed))} do not support the standby of "
-                    f"{', '.join(image.record.volumes)}; nothing was changed",
-                    "remove `standby` from these volumes and run inv service.deploy, then roll back",
-                )
 
 
 def apply_standby(

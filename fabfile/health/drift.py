@@ -14,8 +14,7 @@ from collections.abc import Iterator
 
 from nexus_agents.protocol.codec import StrEnum
 
-from ..common.scripts import load_shell_script
-from ..facts.manifest import File, Manifest, text_file
+from ..facts.manifest import File, Manifest
 from ..facts.model import Facts, FileFact, FirewallRulesFact
 from ..facts.paths import (
     AGENT_ZIPAPP,
@@ -26,7 +25,6 @@ from ..facts.paths import (
     DNS_UNIT,
     FIREWALL_COEXIST_FILE,
     FIREWALL_RULES_FILE,
-    FIREWALL_SCRIPT,
     FIREWALL_UFW_FILE,
     GOSSIP_KEY_FILE,
     INSTANCE_NETWORK_SCRIPT,
@@ -58,12 +56,6 @@ class FirewallDrift(StrEnum):
             FirewallDrift.MODIFIED: "the active rules were modified",
             FirewallDrift.OUTDATED: "the active rules are outdated",
         }[self]
-
-
-def has_current_firewall_script(manifest: Manifest) -> bool:
-    """Return whether the generation has this release's firewall script, which removes coexistence rules when disabled."""
-    checksum = text_file(FIREWALL_SCRIPT, load_shell_script("firewall")).sha256
-    return any(f.path == FIREWALL_SCRIPT and f.sha256 == checksum for f in manifest.files)
 
 
 def unit_reads_file(unit: str, path: str) -> bool:
@@ -160,17 +152,12 @@ def coexist_rules_drift(manifest: Manifest, facts: Facts) -> str | None:
     """Describe drift in the coexistence rules, or return None if they match.
 
     These are the accept rules that Nexus Ops inserts before another firewall's rules. They drift if they are flushed or
-    if other rules are inserted before them. Leftover ones are not reported on a host that was rolled back to an older
-    release, whose firewall script cannot remove them.
+    if other rules are inserted before them.
     """
     checksum = next((f.sha256 for f in manifest.files if f.path == FIREWALL_COEXIST_FILE), None)
     if checksum is None:
         leftover = [f.name for f in facts.unmanaged_firewalls or () if f.has_managed_rules]
-        return (
-            f"leftover coexistence rules in {' and '.join(leftover)}"
-            if leftover and has_current_firewall_script(manifest)
-            else None
-        )
+        return f"leftover coexistence rules in {' and '.join(leftover)}" if leftover else None
     rules = facts.coexist_rules
     if rules is None or rules.loaded is None:
         return "the coexistence rules were never loaded"

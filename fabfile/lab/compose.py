@@ -13,7 +13,6 @@ from .packet_rules import BOUND_PORTS, BRIDGE_PREFIX
 PROJECT = "nexus-lab"
 # Part of 198.18.0.0/15, which is reserved for testing (RFC 2544) and so cannot shadow a real network.
 SUBNET = "198.18.7.0/24"
-BRIDGE_NAME_OPTION = "com.docker.network.bridge.name"
 TUN_DEVICE_RULE = "c 10:200 rwm"  # /dev/net/tun, which init.sh creates
 _LOOP_DEVICE_RULES = ("b 7:* rwm", "c 10:237 rwm")  # for the images of standby volumes; init.sh creates these too
 SPARE = "spare"
@@ -136,7 +135,7 @@ def parse_node_images(text: str) -> dict[str, str]:
 
 def _network(subnet: str) -> dict[str, Any]:
     bridge = BRIDGE_PREFIX + subnet.split(".")[2]
-    return {"ipam": {"config": [{"subnet": subnet}]}, "driver_opts": {BRIDGE_NAME_OPTION: bridge}}
+    return {"ipam": {"config": [{"subnet": subnet}]}, "driver_opts": {"com.docker.network.bridge.name": bridge}}
 
 
 def _docker_volume(node: Node, image: str) -> str:

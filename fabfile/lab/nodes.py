@@ -51,7 +51,6 @@ def up(
             topology replaces all nodes.
     """
     with lab_lock(root, log):
-        _refuse_earlier_lab(root)
         desired = desired or current_os_releases(root) or OsReleases()
         clouds = has_clouds(root) if clouds is None else clouds
         docker, node = prepare_workstation(log, root, desired.nodes)
@@ -151,12 +150,6 @@ def _node_statuses(states: dict[str, str], clouds: bool) -> tuple[NodeStatus, ..
     if clouds:
         rows.append((ROUTER, "", ",".join(cloud.router for cloud in CLOUDS)))
     return tuple(NodeStatus(name, states.get(name, "absent"), ssh, cluster) for name, ssh, cluster in rows)
-
-
-def _refuse_earlier_lab(root: Path) -> None:
-    """Compose would erase its nodes, and keep its network, which the packet rules do not protect."""
-    if current_os_releases(root) and compose.BRIDGE_NAME_OPTION not in compose.compose_file(root).read_text():
-        raise NexusError("the lab was created by an earlier version of Nexus Ops", "remove it and its data: inv lab.down")
 
 
 def _load_rules(docker: Engine, image: str, rules: str) -> None:

@@ -9,8 +9,6 @@ from enum import Enum
 
 from nexus_agents.protocol.codec import decode, encode, try_decode
 from nexus_agents.protocol.standby import (
-    APP_NAME,
-    STANDBY_DIRECTORY,
     ImageState,
     Progress,
     Snapshot,
@@ -22,7 +20,6 @@ from nexus_agents.protocol.standby import (
 from ...common.errors import HostError, parsing_host_data
 from ...common.formatting import Reporter, format_bytes, sanitize_line
 from ...common.scripts import load_shell_script
-from ...config.model.service import VOLUMES_DIRECTORY
 from ...facts.paths import AGENT_ZIPAPP
 from ...ssh.execute import CommandLimits, CommandResult
 from ...ssh.fleet import for_each_host
@@ -126,12 +123,6 @@ def fetch_images(remotes: Iterable[Remote], app: str, volumes: Collection[str]) 
             return parse_image(result.stdout.decode("utf-8", "replace").splitlines())
 
     return dict(for_each_host(list(remotes), fetch)[0])
-
-
-def list_applications(remote: Remote) -> list[str]:
-    """Return the applications that have an image on the host. Raises HostError if it does not respond."""
-    result = remote.run(["ls", f"{VOLUMES_DIRECTORY}/{STANDBY_DIRECTORY}"], repeat=True)
-    return list(filter(APP_NAME.fullmatch, result.stdout.decode("utf-8", "replace").split()))
 
 
 def run_standby(remote: Remote, verb: str, app: str, *arguments: str, report: Reporter, stdin: bytes = b"") -> Progress:

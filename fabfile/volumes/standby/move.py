@@ -22,7 +22,7 @@ from ..store import PlacementStore
 from ..transfer import check_matching_uids, pull_missing_images
 from .hosts import PACKAGE, RUNBOOK, HostImage, Requirement, Storage, flush
 from .operations import StandbyVolumes, released
-from .plan import StandbyState, find_obstacle
+from .plan import StandbyState, find_obstacle, refuse_data_elsewhere
 
 
 class MoveKind(Enum):
@@ -44,10 +44,10 @@ class StandbyMove:
 
     @property
     def record(self) -> StandbyRecord:
-        """The record that the hosts follow now, without the volumes that were restored elsewhere."""
+        """The record that the hosts follow now."""
         if self.kind is MoveKind.ADOPT:
             return self.state.images[self.target].record
-        return replace(self.state.record, volumes=self.state.undisplaced)
+        return self.state.record
 
     def risks(self, now: float, newer_backups: Mapping[str, float]) -> tuple[DataRisk, ...]:
         """Return the risk of a stale copy if the move is a promotion, and no risk otherwise.
@@ -90,12 +90,8 @@ def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
     """Decide how to move the volumes to the target, without any I/O. Raises RefusedError if they cannot move there."""
     if newest := state.newer_record:
         return _plan_adoption(state, newest, target)
-    record = replace(state.record, volumes=state.undisplaced)
-    # While other volumes are on a lost host, a deploy cannot remove displaced volumes from the record. The promotion does.
-    if (displaced := state.displaced) and (record.active in state.images or not record.volumes):
-        name = min(displaced)
-        problem = f"{name} was restored on {displaced[name]}, so the data of its standby hosts is stale"
-        raise _blocked(state.record, target, problem, "first run inv deploy")
+    refuse_data_elsewhere(state)
+    record = state.record
     if target == record.active:
         if target not in state.images:
             raise _blocked(record, target, "it is unavailable", "inv status")

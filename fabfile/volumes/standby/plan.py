@@ -35,8 +35,6 @@ class StandbyState:
         images: The state of the image on each reachable worker, by host name.
         workload: The cluster's workload as it will be after the command.
         awaiting_data: The volumes that once had data on a worker, or that have backups. They must not start empty.
-        awaiting_upgrade: The hosts that were rolled back to Nexus Ops 0.6, and will mount their image once the command has
-            upgraded them.
     """
 
     app: str
@@ -45,7 +43,6 @@ class StandbyState:
     workload: Workload
     placements: Mapping[str, Placement] = field(default_factory=dict)
     awaiting_data: frozenset[str] = frozenset()
-    awaiting_upgrade: frozenset[str] = frozenset()
 
     def specs(self, volumes: Collection[str]) -> list[ServiceSpec]:
         """Return the services that use any of the volumes."""
@@ -58,25 +55,6 @@ class StandbyState:
     def addresses(self, *hosts: str) -> dict[str, str]:
         """Return the addresses of the hosts, by host name. Empty names are skipped."""
         return {host: self.workload.hosts[host].address for host in hosts if host}
-
-    @property
-    def displaced(self) -> dict[str, str]:
-        """The recorded volumes whose data is on another host than the active one, each with that host.
-
-        A restore with Nexus Ops 0.6 causes this, because that release ignores the record. The image's data is then stale.
-        """
-        hosts = {name: self.placements[name].host for name in self.record.volumes if name in self.placements}
-        return {name: host for name, host in hosts.items() if host and self._may_have_restored_data(name, host)}
-
-    def _may_have_restored_data(self, volume: str, host: str) -> bool:
-        if host == self.record.standby and host in self.images:
-            return self.storage(volume, host) in (Storage.PLAIN, Storage.OTHER)
-        return host != self.record.active
-
-    @property
-    def undisplaced(self) -> tuple[str, ...]:
-        """The recorded volumes that are not `displaced`."""
-        return tuple(name for name in self.record.volumes if name not in self.displaced)
 
     @property
     def newer_record(self) -> StandbyRecord | None:
@@ -122,7 +100,6 @@ class StandbyPlan:
         before: The record in Consul.
         lost: The volumes in that record whose current data the active host's image lacks. Any copy of them becomes an old
             copy.
-        displaced: The lost volumes whose current data is on another host, with that host.
         created: The new volumes.
         converted: The existing volumes that get a standby, with their sizes in bytes.
         exported: The volumes that become plain directories.
@@ -138,7 +115,6 @@ class StandbyPlan:
     standby: str = ""
     addresses: Mapping[str, str] = field(default_factory=dict)
     lost: tuple[str, ...] = ()
-    displaced: Mapping[str, str] = field(default_factory=dict)
     created: tuple[str, ...] = ()
     converted: Mapping[str, int] = field(default_factory=dict)
     exported: tuple[str, ...] = ()
@@ -179,11 +155,7 @@ class StandbyPlan:
         """Yield a line for each change."""
         hosts = f"on {self.active}, with a standby on {self.standby}"
         yield from (f"+ package btrfs-progs on {host}" for host in self.installs)
-        for name in self.lost:
-            if name in self.displaced:
-                yield f"- {name} stays on {self.displaced[name]}, where it was restored; its copies become old copies"
-            elif name not in self.volumes:
-                yield f"- {name} has no standby until its data is restored"
+        yield from (f"- {name} has no standby until its data is restored" for name in self.lost if name not in self.volumes)
         yield from (f"+ {name} {hosts}" for name in self.created)
         for name, size in self.converted.items():
             copy = f", to copy {format_bytes(size)}" if size else ""
@@ -220,32 +192,27 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
     """
     record = state.record
     require_current_record(state)
+    refuse_data_elsewhere(state)
     # After an interrupted command, a volume can be in the image without being in the record.
     in_image = (name for name in unwanted if state.storage(name, record.active) is Storage.IMAGE)
     exported = tuple(sorted({*in_image, *(name for name in record.volumes if name in unwanted)}))
     unchanged = StandbyPlan(
         app=state.app, before=record, active=record.active, standby=record.standby, addresses=record.addresses
     )
-    if state.undisplaced and record.active not in state.images.keys() & state.workload.hosts.keys():
+    if record.volumes and record.active not in state.images.keys() & state.workload.hosts.keys():
         if exported or not set(wanted) <= set(record.volumes):
             problem = f"{record.active}, the host of {', '.join(record.volumes)}, is unavailable"
             raise RefusedError(Refusal.HOST_UNREACHABLE, f"cannot change the standby volumes: {problem}", "inv status")
         return unchanged
-    if rolled_back := ", ".join(sorted(state.awaiting_upgrade.intersection(record.hosts))):
-        warning = f"standby volumes change only after the upgrade of {rolled_back}; deploy again"
-        return replace(unchanged, warnings=(warning,))
     lost = _lost_volumes(state, exported)
     kept = [name for name in record.volumes if name not in lost]
-    displaced = state.displaced
-    created, hosts, waiting = _locate_joining(state, sorted(set(wanted) - {*kept, *displaced}))
+    created, hosts, waiting = _locate_joining(state, sorted(set(wanted) - set(kept)))
     warnings = [f"{name} gets its standby with the first deploy after its data is restored" for name in waiting]
-    warnings += [f"{name} gets a new standby with the next deploy" for name in displaced if name in wanted]
     held = {name for name, placement in state.placements.items() if placement.hold == DEPLOY_HOLD}
     plan = StandbyPlan(
         app=state.app,
         before=record,
         lost=lost,
-        displaced=displaced,
         created=created,
         converted={name: state.images[host].sizes[name] for name, host in hosts.items()},
         exported=tuple(name for name in exported if name not in lost),
@@ -277,12 +244,23 @@ def require_current_record(state: StandbyState) -> None:
         )
 
 
+def refuse_data_elsewhere(state: StandbyState) -> None:
+    """Raise RefusedError if a recorded volume is placed on another host than the active one, which may have newer data."""
+    record = state.record
+    for name in record.volumes:
+        host = state.placements[name].host if name in state.placements else ""
+        is_only_a_copy = host in state.images and state.storage(name, host) not in (Storage.PLAIN, Storage.OTHER)
+        if host not in ("", record.active) and not (host == record.standby and is_only_a_copy):
+            problem = f"{name} was restored on {host}, so the data of its standby hosts is stale"
+            raise RefusedError(Refusal.VOLUME_AMBIGUOUS, problem, RUNBOOK)
+
+
 def _lost_volumes(state: StandbyState, exported: Collection[str]) -> tuple[str, ...]:
     """Return the recorded volumes whose current data is not in the active host's image. Raises RefusedError."""
     record = state.record
     finished = {name for name in exported if state.storage(name, record.active) is Storage.PLAIN}
     outside = (name for name in record.volumes if state.storage(name, record.active) is not Storage.IMAGE)
-    lost = tuple(name for name in outside if name not in finished and name not in state.displaced)
+    lost = tuple(name for name in outside if name not in finished)
     if lost and state.images[record.active].exists and not state.images[record.active].state:
         problem = f"{record.active} has not mounted the image with {', '.join(lost)}"
         raise RefusedError(Refusal.VOLUME_DATA_MISSING, problem, RUNBOOK)
@@ -294,7 +272,7 @@ def _lost_volumes(state: StandbyState, exported: Collection[str]) -> tuple[str, 
             f"{record.active} has no data for {', '.join(missing)}, but its standby may have",
             f"inv volume.move {missing[0]} {record.standby}, or restore a backup: inv volume.restore {missing[0]}",
         )
-    return (*lost, *state.displaced)
+    return lost
 
 
 def _locate_joining(state: StandbyState, names: Collection[str]) -> tuple[tuple[str, ...], dict[str, str], list[str]]:

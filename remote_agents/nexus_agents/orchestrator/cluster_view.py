@@ -237,10 +237,6 @@ class ClusterView:
         """Return the hosts whose worker agent has written a report."""
         return frozenset(self._raw_reports())
 
-    def hosts_without_leases(self) -> frozenset[str]:
-        """Return the hosts whose last report came from agents that do not enforce the leases of standby volumes."""
-        return frozenset(host for host, report in self._raw_reports().items() if not report.enforces_leases)
-
     def hosts_with_barrier(self) -> frozenset[str]:
         """Return the hosts whose last report came from agents that can confirm writes to standby volumes."""
         return frozenset(host for host, report in self._raw_reports().items() if report.has_barrier)

@@ -233,7 +233,6 @@ class PrimaryLoop:
             down_managers=frozenset(name for name in managers if not self._view.is_alive(name)),
             unreserved_apps=self._unreserved_apps(specs, workers),
             lacking=self.artifact_waits.lacking,
-            hosts_without_leases=self._view.hosts_without_leases(),
             barriers=self._network.table.barriers if self._network.table else {},
             is_paused=is_paused,
             now=wall_time(),

@@ -46,7 +46,6 @@ class FailoverInputs:
     down_managers: frozenset[str] = frozenset()
     unreserved_apps: frozenset[str] = frozenset()
     lacking: Mapping[tuple[str, str], bool] = field(default_factory=dict)
-    hosts_without_leases: frozenset[str] = frozenset()
     barriers: Mapping[str, Barrier] = field(default_factory=dict)  # in the stored network table
     is_paused: bool
     now: float
@@ -61,9 +60,6 @@ def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
         record_key, state_key = keys.standby_key(app), keys.failover_key(app)
         stored = values.get(FailoverState, state_key) or FailoverState()
         request, answer = (values.get(LeaseReport, keys.lease_report_key(host, app)) for host in record.hosts)
-        if request and record.active in inputs.hosts_without_leases:
-            # The host was rolled back after this request. Since then, it has been writing without updating the standby.
-            request = replace(request, wants_sync=False)
         is_down = record.active not in inputs.workers or not inputs.workers[record.active].alive
         obstacle = _find_obstacle(app, record, inputs, is_down=is_down)
         state = next_state(_generation(record, stored, request), stored, request, is_down=is_down, obstacle=obstacle)

@@ -138,8 +138,8 @@ class ReleaseReport:
 class WorkerReport:
     """The state of one worker, which writes it to `keys.report_key`. `services` is keyed by instance name.
 
-    `enforces_leases` is false in the reports of Nexus Ops 0.6, which writes to standby volumes without a lease.
-    `has_barrier` is false in those of 0.7, which cannot confirm writes.
+    A primary of Nexus Ops 0.7 allows a takeover only if `enforces_leases` is true. `has_barrier` is false in the reports of
+    that release, which cannot confirm writes.
     """
 
     epoch: int = field(default=0, metadata=LENIENT)  # of the latest assignment that it has seen

@@ -12,7 +12,6 @@ from tests.e2e.support.lab import eventually
 from tests.e2e.support.postgres import DB, SECONDS, WORKERS, Postgres, Writer
 
 ONE = {**DB, "replicas": 1}
-# What `init` of 0.3.0 wrote.
 ORDINARY = {
     "image": "postgres:17",
     "port": 5432,
@@ -78,7 +77,7 @@ def test_ordinary_database_is_adopted_removed_and_added_again(database: Postgres
     def sql(text: str) -> str:
         return database.sql(f'\\connect `echo "$DATABASE_URL" | sed s/@db:/@old:/`\n{text}')
 
-    adopted = {**ORDINARY, **DB}
+    adopted = {key: ORDINARY[key] for key in ("image", "env", "secrets", "volumes")} | DB
     database.deploy(old=ORDINARY)
     sql("CREATE TABLE notes AS SELECT 'kept'")
     database.configure(old={**adopted, "postgres": 18, "image": "postgres:18"})

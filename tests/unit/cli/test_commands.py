@@ -563,13 +563,6 @@ def test_help_shows_a_remainder_for_the_commands_that_accept_one() -> None:
     assert {entry.name for topic in TOPICS for entry in topic.entries if entry.remainder} == REMAINDER_COMMANDS
 
 
-@pytest.mark.parametrize(("old", "new"), [("rollback", "host.rollback"), ("promote", "host.promote"), ("ui", "consul-ui")])
-def test_old_name_gets_a_hint(run_cli: RunCli, old: str, new: str) -> None:
-    code, _, err = run_cli(old)
-    assert code != 0
-    assert f"{old}: unknown command; did you mean {new}" in err
-
-
 @pytest.mark.parametrize(
     "command", ["service.exec web", "service.run web", "host.exec w1", "host.shell w1", "postgres.psql db", "consul"]
 )

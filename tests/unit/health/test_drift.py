@@ -80,11 +80,9 @@ def test_coexistence_rules_drift_is_reported_separately(rules: FirewallRulesFact
     assert detect_drift(COEXISTING, facts) == ((f"firewall: {line}",) if line else ())
 
 
-@pytest.mark.parametrize(
-    ("opened", "current_script", "reported"), [(True, True, True), (False, True, False), (True, False, False)]
-)
-def test_leftover_coexistence_rules_are_reported_if_removable(opened: bool, current_script: bool, reported: bool) -> None:
-    """The other firewall can restore them at boot. Only the current firewall script removes them on reload."""
-    manifest = desired_manifest("w1") if current_script else NFT
+@pytest.mark.parametrize("opened", [True, False])
+def test_leftover_coexistence_rules_are_reported(opened: bool) -> None:
+    """The other firewall can restore them at boot."""
+    manifest = desired_manifest("w1")
     facts = facts_for(manifest, unmanaged_firewalls=(UnmanagedFirewall("iptables", True, opened),))
-    assert coexist_rules_drift(manifest, facts) == ("leftover coexistence rules in iptables" if reported else None)
+    assert coexist_rules_drift(manifest, facts) == ("leftover coexistence rules in iptables" if opened else None)

@@ -12,7 +12,7 @@ import yaml
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from fabfile.common.errors import InputError, NexusError
+from fabfile.common.errors import InputError
 from fabfile.lab import commands as lab_commands
 from fabfile.lab import compose, demo_services, node_image, nodes, os_releases
 from fabfile.lab.os_releases import OsReleases
@@ -173,9 +173,3 @@ def test_up_with_yes_replaces_only_the_spare(
     assert up_calls == [OsReleases(), OsReleases("12", "13")]
     assert image_uploads == [["w1"], ["w1"]]
     assert "spare (127.0.7.7), Debian 13, for adding a host" in capsys.readouterr().err
-
-
-def test_lab_of_an_earlier_version_is_not_erased(tmp_path: Path) -> None:
-    compose.compose_file(tmp_path).write_text("services: {m1: {image: a}, spare: {image: a}}")
-    with pytest.raises(NexusError, match="earlier version"):
-        nodes.up(print, tmp_path)

@@ -28,17 +28,9 @@ _ALLOWED_KEYS = (
     *("postgres", "replicas", "image", "local", "pull", "volumes", "env", "env_file", "secrets", "secret_files", "files"),
     *("labels", "memory", "cpu", "pids_limit", "shm_size", "ulimits", "stop_timeout", "networks", "aliases", "publish"),
 )
-# What `init` of 0.3.0 wrote. The built-in equivalents replace them, so that adding one key adopts such a database.
-_SUPERSEDED = {
-    "init": False,
-    "port": PORT,
-    "check": {"exec": ["pg_isready", "-h", "127.0.0.1"]},
-    "backup": ["pg_dump", "-U", "app", "--clean", "--if-exists"],
-    "restore": ["psql", "-U", "app", "-q", "-v", "ON_ERROR_STOP=1"],
-}
 _ALTERNATIVES = {
     **dict.fromkeys(("command", "args"), "set PostgreSQL's options in postgres.parameters"),
-    **dict.fromkeys(_SUPERSEDED, "remove it, because the database has its own"),
+    **dict.fromkeys(("init", "port", "check", "backup", "restore"), "remove it, because the database has its own"),
     "build": "push the image to a registry, and set image",
 }
 _MANAGED_VARIABLE = re.compile(r"(NEXUS|PATRONI|ETCD|POSTGRES)_.*|PG(HOST|HOSTADDR|PORT|OPTIONS|SERVICE)")
@@ -180,8 +172,8 @@ def _with_defaults(name: str, service: Mapping[str, Any], refused: set[str]) -> 
 
 
 def _key_problems(service: Mapping[str, Any], refused: set[str]) -> _Problems:
-    for key, value in service.items():
-        if key in refused and (key, value) not in _SUPERSEDED.items():
+    for key in service:
+        if key in refused:
             yield (key,), f"cannot be used with postgres; {_ALTERNATIVES.get(key, 'remove it')}"
         elif key in ("local", "pull") and _is_replicated(service):
             yield (key,), "cannot be used with three members, whose image a worker builds; set image to a registry's tag"

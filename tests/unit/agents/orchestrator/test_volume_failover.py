@@ -86,30 +86,6 @@ def test_single_manager_on_the_active_host_cannot_arrange_a_takeover() -> None:
     assert health_after_decision(hosts=hosts).blocker is Obstacle.QUORUM
 
 
-def test_standby_of_a_rolled_back_host_is_never_asked_to_take_over() -> None:
-    messages = {
-        keys.standby_key("shop"): RECORD,
-        keys.failover_key("shop"): FailoverState(generation=1, round=1, in_sync=True),
-        keys.lease_report_key("w1", "shop"): LeaseReport(generation=1, round=1, wants_sync=True),
-    }
-    inputs = FailoverInputs(
-        values=snapshot({key: encode_value(to_data(message)) for key, message in messages.items()}),
-        workers={"w1": Worker("w1", alive=False), "w2": Worker("w2", alive=True)},
-        placements={"data": VolumePlacement("w1")},
-        hosts=HOSTS,
-        is_paused=False,
-        now=0,
-    )
-
-    def decide(*rolled_back: str) -> FailoverState | None:
-        [step] = plan_failovers(replace(inputs, hosts_without_leases=frozenset(rolled_back)))
-        written = {operation["Key"]: operation["Value"] for operation in step.operations if "Value" in operation}
-        return snapshot(written).get(FailoverState, keys.failover_key("shop"))
-
-    assert decide() == FailoverState(generation=1, round=1, in_sync=True, promoting=True)
-    assert decide("w1") == FailoverState(generation=1, round=1, obstacle="its copy was not in sync")
-
-
 @pytest.mark.parametrize(("in_sync", "obstacle", "reserves"), [(True, "x", True), (False, "", True), (False, "x", False)])
 def test_no_memory_is_reserved_for_a_copy_that_will_not_take_over(in_sync: bool, obstacle: str, reserves: bool) -> None:
     state = FailoverState(generation=1, in_sync=in_sync, obstacle=obstacle)

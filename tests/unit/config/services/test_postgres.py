@@ -23,10 +23,9 @@ from tests.support.samples.cluster import as_published, make_cluster
 CLUSTER = make_cluster(m1="manager worker", w1="worker", w2="worker")
 WITH_REPOSITORY = replace(CLUSTER, backups={"nearby": BackupDestination(host="m1")})
 LAYOUT = Layout(7, ("m1", "w1", "w2"))
-WRITTEN_BY_INIT = """
-    image: postgres:17, port: 5432, env: {POSTGRES_USER: app}, secrets: {POSTGRES_PASSWORD: DB_PASSWORD},
-    volumes: [db-data:/var/lib/postgresql/data], check: {exec: [pg_isready, -h, 127.0.0.1]},
-    backup: [pg_dump, -U, app, --clean, --if-exists], restore: [psql, -U, app, -q, -v, ON_ERROR_STOP=1]
+ORDINARY = """
+    image: postgres:17, env: {POSTGRES_USER: app}, secrets: {POSTGRES_PASSWORD: DB_PASSWORD},
+    volumes: [db-data:/var/lib/postgresql/data]
 """
 
 
@@ -93,7 +92,7 @@ def test_environment_gets_one_member() -> None:
 
 
 def test_both_ways_of_adopting_keep_the_volume_the_owner_and_the_password() -> None:
-    (old,), (added,) = parse(f"db: {{{WRITTEN_BY_INIT}}}"), parse(f"db: {{postgres: 17, {WRITTEN_BY_INIT}}}")
+    (old,), (added,) = parse(f"db: {{{ORDINARY}}}"), parse(f"db: {{postgres: 17, {ORDINARY}}}")
     assert parse("db: {postgres: 17}").entries == (replace(added, image="postgres:17-trixie"),)
     assert added.volumes == old.volumes
     assert old.secrets.items() < added.secrets.items()

@@ -136,12 +136,11 @@ def test_volume_is_not_created_beside_an_unmounted_image() -> None:
     ],
     ids=["third host", "standby", "unreachable standby", "lost active host"],
 )
-def test_volume_that_an_older_release_restored_elsewhere_never_returns_to_its_stale_image(
-    host: str, images: dict[str, Any]
-) -> None:
+def test_volume_that_was_restored_elsewhere_never_returns_to_its_stale_image(host: str, images: dict[str, Any]) -> None:
     state = replace(make_state(**images), placements={"data": Placement("data", host)})
-    for plan in (plan_standby(state, ["data"]), plan_standby(state, (), ["data"])):
-        assert (plan.lost, plan.volumes, plan.exported, plan.has_changes) == (("data",), (), (), True)
+    for wanted, unwanted in ((["data"], []), ([], ["data"])):
+        with pytest.raises(RefusedError, match=f"was restored on {host}"):
+            plan_standby(state, wanted, unwanted)
     for target in HOSTS:
         with pytest.raises(RefusedError, match=f"was restored on {host}"):
             plan_standby_move(state, target)
@@ -150,24 +149,6 @@ def test_volume_that_an_older_release_restored_elsewhere_never_returns_to_its_st
 def test_volume_that_is_only_placed_on_its_standby_can_return_to_the_active_host() -> None:
     state = replace(make_state(w1=ACTIVE, w2=STANDBY), placements={"data": Placement("data", "w2")})
     assert plan_standby_move(state, "w1").kind is MoveKind.STAY
-
-
-def test_promotion_leaves_out_a_volume_that_an_older_release_restored_elsewhere() -> None:
-    record = replace(RECORD, volumes=("data", "uploads"))
-    standby = replace(STANDBY, state=ImageState(record=record, copy=STANDBY.copy), copied=frozenset(record.volumes))
-    placements = {"data": Placement("data", "w3"), "uploads": Placement("uploads", "w1")}
-    move = plan_standby_move(replace(make_state(record, dead="w1", w2=standby, w3=PLAIN), placements=placements), "w2")
-    assert (move.kind, move.record.volumes) == (MoveKind.PROMOTE, ("uploads",))
-
-
-@pytest.mark.parametrize("host", RECORD.hosts)
-@pytest.mark.parametrize(("wanted", "unwanted"), [(["data"], []), ([], ["data"]), (["data", "new"], [])])
-def test_no_change_to_the_volumes_prevents_the_upgrade_of_a_rolled_back_host(
-    host: str, wanted: list[str], unwanted: list[str]
-) -> None:
-    images = {"w1": ACTIVE, "w2": STANDBY, "w3": EMPTY, host: replace(EMPTY, exists=True)}
-    plan = plan_standby(replace(make_state(), images=images, awaiting_upgrade=frozenset({host})), wanted, unwanted)
-    assert (plan.has_changes, len(plan.warnings)) == (False, 1)
 
 
 def test_standby_that_is_down_stays_and_one_that_has_left_is_replaced() -> None:
