@@ -15,19 +15,19 @@ copy examples/custom-tasks/tasks.py instead.
 
 from invoke.collection import Collection
 
-from fabfile.backups.commands import backup, restore
 from fabfile.chaos.commands import build_chaos_collection
 from fabfile.cli.namespace import namespace
 from fabfile.deploy.commands import deploy, plan
-from fabfile.doctor.commands import doctor
 from fabfile.health.commands import status, verify
-from fabfile.hosts.commands.maintenance import drain, reboot
-from fabfile.hosts.commands.membership import add_worker, replace
-from fabfile.init.commands import init
-from fabfile.monitoring.logs import logs
-from fabfile.postgres.commands import psql, switchover
-from fabfile.services.commands import restart, rollback, scale
-from fabfile.volumes.commands import move
+from fabfile.observe.doctor.commands import doctor
+from fabfile.observe.monitoring.logs import logs
+from fabfile.onboarding.init.commands import init
+from fabfile.operations.hosts.commands.maintenance import drain, reboot
+from fabfile.operations.hosts.commands.membership import add_worker, replace
+from fabfile.operations.services.commands import restart, rollback, scale
+from fabfile.storage.backups.commands import backup, restore
+from fabfile.storage.postgres.commands import psql, switchover
+from fabfile.storage.volumes.commands import move
 
 main_tasks = Collection(
     init,  # write hosts.yml and services.yml

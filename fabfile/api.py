@@ -15,9 +15,9 @@ from fabric import ThreadingGroup
 
 from .common.errors import HostError, HostKeyError, InputError, NexusError
 from .config.inventory.selectors import select_hosts
-from .ssh.connect import MAX_CONCURRENT_LOGINS, Connector
-from .state.discovery import discover_cluster, find_entry_points
-from .workspace.hosts_file import load_hosts_file
+from .session.ssh.connect import MAX_CONCURRENT_LOGINS, Connector
+from .session.state.discovery import discover_cluster, find_entry_points
+from .session.workspace.hosts_file import load_hosts_file
 
 __all__ = ["HostError", "HostKeyError", "InputError", "NexusError", "connect"]
 

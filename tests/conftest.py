@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from fabfile.console.signals import raise_on_ctrl_c
+from fabfile.session.console.signals import raise_on_ctrl_c
 from tests.support import platforms
 
 pytest.register_assert_rewrite("tests.support.golden")  # so that a mismatch is shown as a diff

@@ -13,16 +13,16 @@ from invoke.exceptions import Exit
 
 from ..common.errors import InputError
 from ..config.model.cluster import ROLES, Cluster
-from ..console.audit_hooks import record_change_start
-from ..console.command import command
-from ..console.inputs import load_inventory
-from ..console.names import resolve_service
-from ..console.options import parse_comma_list
-from ..console.output import confirm, print_errors, print_json, print_message, substitute_program_name
-from ..console.terminal import create_console
 from ..lab.power import find_power_switch, is_lab_node
-from ..ssh.fleet import Fleet
-from ..volumes.commands import load_volume, open_context
+from ..session.console.audit_hooks import record_change_start
+from ..session.console.command import command
+from ..session.console.inputs import load_inventory
+from ..session.console.names import resolve_service
+from ..session.console.options import parse_comma_list
+from ..session.console.output import confirm, print_errors, print_json, print_message, substitute_program_name
+from ..session.console.terminal import create_console
+from ..session.ssh.fleet import Fleet
+from ..storage.volumes.commands import load_volume, open_context
 from . import operations, restore_drill, store, views
 from .faults.catalog import ALL_FAULTS, get_fault
 from .faults.guarantees import GUARANTEES

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ..common.errors import HostError, InputError, LockBusyError, NexusError, RefusedError
-from ..console.output import print_json, print_message, print_table
-from ..console.terminal import create_console
-from ..ssh.fleet import Fleet
+from ..session.console.output import print_json, print_message, print_table
+from ..session.console.terminal import create_console
+from ..session.ssh.fleet import Fleet
 from . import operations, views
 from .faults.schedule import ScheduledDrill
 from .limits import Verdict

@@ -12,11 +12,11 @@ from nexus_agents.protocol.timing import TimingProfile
 from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
-from ..console.command import self_argv
-from ..console.output import print_message
 from ..lab.power import find_power_switch
-from ..network.timing import choose_profile
-from ..ssh.fleet import Fleet
+from ..session.console.command import self_argv
+from ..session.console.output import print_message
+from ..session.network.timing import choose_profile
+from ..session.ssh.fleet import Fleet
 from .faults.catalog import get_fault
 from .faults.guarantees import GUARANTEES, tighten_guarantees
 from .limits import DrillGuarantee, guarantee_for

@@ -19,19 +19,19 @@ from nexus_agents.protocol.restores import DrillRequest
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from nexus_agents.protocol.timing import format_duration
 
-from ..backups.host_runs import describe_failure, run_on_host
-from ..backups.isolated_copy import plan_copy, require_scheduled
-from ..backups.model import RecoveryPoint, Source, source_from_message
-from ..backups.recovery_points import newest_points
-from ..backups.repositories import fetch_policy, list_backups, load_keyring, stored_backup
-from ..backups.selection import select_source
-from ..backups.target import Newest
 from ..common.errors import HostError, RefusedError
 from ..common.formatting import format_seconds, sanitize_line
 from ..common.refusals import Refusal
 from ..health.queries import fetch_services_health
-from ..volumes.checks import require_host, require_placement
-from ..volumes.operations import VolumeContext
+from ..storage.backups.host_runs import describe_failure, run_on_host
+from ..storage.backups.isolated_copy import plan_copy, require_scheduled
+from ..storage.backups.model import RecoveryPoint, Source, source_from_message
+from ..storage.backups.recovery_points import newest_points
+from ..storage.backups.repositories import fetch_policy, list_backups, load_keyring, stored_backup
+from ..storage.backups.selection import select_source
+from ..storage.backups.target import Newest
+from ..storage.volumes.checks import require_host, require_placement
+from ..storage.volumes.operations import VolumeContext
 from .limits import Verdict
 from .verdict.record import DrillRecord, TimelineEvent
 

@@ -6,10 +6,10 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.monitoring import DrillHold
 
 from ..common.operator_name import operator_name
-from ..consul_client.kv import KvStore
 from ..health.queries import fetch_services_health, manager_remotes
-from ..hosts.drain import fetch_manager_time
-from ..ssh.fleet import Fleet
+from ..operations.hosts.drain import fetch_manager_time
+from ..session.consul_client.kv import KvStore
+from ..session.ssh.fleet import Fleet
 
 
 def hold_drills(fleet: Fleet, reason: str) -> str:

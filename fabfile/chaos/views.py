@@ -12,9 +12,9 @@ from rich.text import Text
 from nexus_agents.protocol.codec import to_data
 
 from ..common.paths import validate_output_path
-from ..console.output import print_json, print_message, substitute_program_name
-from ..console.terminal import create_console
-from ..placement.outages import Effect, describe_impacts
+from ..config.placement.outages import Effect, describe_impacts
+from ..session.console.output import print_json, print_message, substitute_program_name
+from ..session.console.terminal import create_console
 from .faults.standbys import describe_possible_loss
 from .report.junit import render_junit
 from .report.terminal import render_summary

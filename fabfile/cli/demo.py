@@ -14,17 +14,17 @@ from ..chaos.runner.load import LoadTarget, fetch, make_tls_context
 from ..common.resources import IS_INSTALLED
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
-from ..console.activity import collapsed_output, print_line
-from ..console.command import command
-from ..console.inputs import load_with_services
-from ..console.output import print_message
 from ..deploy.operations import DeployRequest, run_deploy
 from ..health.commands import status
 from ..health.queries import fetch_cluster_health
 from ..health.verify import run_checks
 from ..lab import demo_services, nodes, paths
 from ..lab.requirements import require_linux
-from ..ssh.fleet import Fleet
+from ..session.console.activity import collapsed_output, print_line
+from ..session.console.command import command
+from ..session.console.inputs import load_with_services
+from ..session.console.output import print_message
+from ..session.ssh.fleet import Fleet
 
 _MAX_REQUESTS = 20  # per service; the load balancer may pick the same instance repeatedly
 

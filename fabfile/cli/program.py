@@ -30,10 +30,10 @@ from ..common.formatting import quote_value
 from ..common.manual import find_page
 from ..common.paths import home_directory
 from ..common.version import VERSION
-from ..console import output
-from ..console.signals import raise_on_ctrl_c
-from ..console.terminal import flush_output, install_output_sanitizer
-from ..ssh import sudo
+from ..session.console import output
+from ..session.console.signals import raise_on_ctrl_c
+from ..session.console.terminal import flush_output, install_output_sanitizer
+from ..session.ssh import sudo
 from .arguments import check_command_line, is_help_request, rewrite_arguments
 from .help.describe import describe_commands
 from .help.views import render_command, render_group, render_list, render_overview

@@ -18,9 +18,9 @@ from ..config.reference import (
     service_rows,
     services_json_schema,
 )
-from ..console.command import command
-from ..console.output import print_json, substitute_program_name
-from ..console.terminal import create_console
+from ..session.console.command import command
+from ..session.console.output import print_json, substitute_program_name
+from ..session.console.terminal import create_console
 
 _HELP = {"schema": "print the JSON Schema, for editors with a YAML language server"}
 

@@ -12,8 +12,8 @@ from invoke.parser.context import ParserContext
 
 from ..common.errors import InputError
 from ..common.formatting import quote_value
-from ..console import output
-from ..console.options import describe_negative_number, suggest_option
+from ..session.console import output
+from ..session.console.options import describe_negative_number, suggest_option
 from .help.topics import TOPICS
 
 _MIN_SIMILARITY = 0.75  # allows two swapped letters in a word of four

@@ -5,17 +5,17 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterable, Mapping
 
-from ..artifacts.agents import build_agents
-from ..artifacts.binaries import cache_dir
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..common.version import PREVIOUS_RELEASE, VERSION
-from ..console.output import print_warnings
-from ..facts.model import Facts
-from ..facts.paths import AGENT_ZIPAPP
 from ..health.agent_releases import CURRENT_RELEASE, fetch_releases
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
+from ..session.artifacts.agents import build_agents
+from ..session.artifacts.binaries import cache_dir
+from ..session.console.output import print_warnings
+from ..session.facts.model import Facts
+from ..session.facts.paths import AGENT_ZIPAPP
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
 
 
 def find_outdated(remotes: Iterable[Remote]) -> dict[str, tuple[int, int]]:

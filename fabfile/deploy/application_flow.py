@@ -23,39 +23,39 @@ from ..config.model.handover import Handover
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
+from ..config.placement.capacity import Workload
+from ..config.placement.pins import PinInputs, with_pins
 from ..config.services.conflicts import with_domain_owners
-from ..console.output import print_message, print_warnings
-from ..consul_client.application_lock import ApplicationLock, application_lock
-from ..consul_client.kv import KvStore
-from ..delivery.build_images import hidden_file_warnings, unset_argument_warnings
-from ..delivery.file_contents import with_secret_digests
-from ..delivery.file_plan import list_needed_files, plan_service_files
-from ..delivery.images import extract_assets
-from ..delivery.plan import unavailable_warnings
-from ..delivery.planner import plan_delivery
-from ..delivery.prune import has_leftovers, prune_unused
-from ..delivery.release import build_release, resolve_remaining_tags
-from ..delivery.service_files import prune_service_files, store_service_files
-from ..delivery.transfer import wait_for_second_copies
-from ..facts.managers import reachable_managers, running_managers
-from ..facts.model import Facts
-from ..facts.service_files import app_of_path
 from ..health.services import ServicesHealth
 from ..health.url_checks import UrlTarget, find_working_urls
-from ..placement.capacity import Workload
-from ..placement.pins import PinInputs, with_pins
-from ..postgres.logins import apply_password_changes, with_password_changes
-from ..postgres.operations import plan_databases, prepare_volumes, retire_former_members
-from ..postgres.passwords import store_passwords
-from ..postgres.setup import apply_setups, verify_extensions
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote, guarded_by
-from ..state.operations import require_current_state
-from ..volumes.store import PlacementStore, record_discovered_volumes
-from ..workspace.state import StateDirectory
-from ..workspace.vault.store import Vault
+from ..session.console.output import print_message, print_warnings
+from ..session.consul_client.application_lock import ApplicationLock, application_lock
+from ..session.consul_client.kv import KvStore
+from ..session.facts.managers import reachable_managers, running_managers
+from ..session.facts.model import Facts
+from ..session.facts.service_files import app_of_path
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote, guarded_by
+from ..session.state.operations import require_current_state
+from ..session.workspace.state import StateDirectory
+from ..session.workspace.vault.store import Vault
+from ..storage.postgres.logins import apply_password_changes, with_password_changes
+from ..storage.postgres.operations import plan_databases, prepare_volumes, retire_former_members
+from ..storage.postgres.passwords import store_passwords
+from ..storage.postgres.setup import apply_setups, verify_extensions
+from ..storage.volumes.store import PlacementStore, record_discovered_volumes
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
+from .delivery.build_images import hidden_file_warnings, unset_argument_warnings
+from .delivery.file_contents import with_secret_digests
+from .delivery.file_plan import list_needed_files, plan_service_files
+from .delivery.images import extract_assets
+from .delivery.plan import unavailable_warnings
+from .delivery.planner import plan_delivery
+from .delivery.prune import has_leftovers, prune_unused
+from .delivery.release import build_release, resolve_remaining_tags
+from .delivery.service_files import prune_service_files, store_service_files
+from .delivery.transfer import wait_for_second_copies
 from .forced_stops import forced_stop_warnings
 from .handover import finish_handover
 from .host_paths import check_host_paths

@@ -18,10 +18,10 @@ from ..config.model.application import ApplicationState, list_applications
 from ..config.model.cluster import Cluster
 from ..config.model.record import Ancestry, ApplicationRecord
 from ..config.model.service import Published, Services
-from ..state.operations import compare_hosts_file
-from ..volumes.risks import DataRisk, RiskKind
-from ..workspace.git import checkout_id, compare_commits, lacks_uncommitted_changes, read_commit
-from ..workspace.hosts_file import HOSTS_FILE
+from ..session.state.operations import compare_hosts_file
+from ..session.workspace.git import checkout_id, compare_commits, lacks_uncommitted_changes, read_commit
+from ..session.workspace.hosts_file import HOSTS_FILE
+from ..storage.volumes.risks import DataRisk, RiskKind
 from .plan.model import ApplicationPlan
 
 _MAX_NAMES = 3

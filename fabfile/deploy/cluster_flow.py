@@ -15,22 +15,22 @@ from nexus_agents.protocol.network import DesiredHosts
 from ..common.errors import OutdatedPlanError
 from ..config.model.cluster import Host
 from ..config.services.certificate_limits import new_balancer_warnings
-from ..console.output import print_message, print_warnings
-from ..consul_client.lock import Wait, cluster_lock
-from ..consul_client.published_backups import publish_repositories
-from ..consul_client.published_services import publish_hosts, read_published_hosts
-from ..consul_client.snapshots import take_safety_snapshot
-from ..delivery.plan import unavailable_warnings
-from ..delivery.progress import ProgressListener
-from ..delivery.service_files import prune_service_files
-from ..facts.managers import demoted_managers
-from ..network.packages import require_available
-from ..network.timing import Distance
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
-from ..state.operations import ClusterVault, push_inventory, push_state
-from ..state.recovery import describe_recovery
+from ..session.console.output import print_message, print_warnings
+from ..session.consul_client.lock import Wait, cluster_lock
+from ..session.consul_client.published_backups import publish_repositories
+from ..session.consul_client.published_services import publish_hosts, read_published_hosts
+from ..session.consul_client.snapshots import take_safety_snapshot
+from ..session.facts.managers import demoted_managers
+from ..session.network.packages import require_available
+from ..session.network.timing import Distance
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from ..session.state.operations import ClusterVault, push_inventory, push_state
+from ..session.state.recovery import describe_recovery
 from .data_risks import refuse_unplanned_risks
+from .delivery.plan import unavailable_warnings
+from .delivery.progress import ProgressListener
+from .delivery.service_files import prune_service_files
 from .plan import observe
 from .plan.binaries import vulnerability_warnings
 from .plan.checks import check_host_requirements

@@ -11,23 +11,23 @@ from invoke.exceptions import Exit
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
-from ..console.command import command
-from ..console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
-from ..console.options import parse_comma_list
-from ..console.output import confirm, print_errors, print_json, print_message, print_table
-from ..consul_client.application_lock import destroy_session, fetch_application_holders
-from ..consul_client.lock import revoke_cluster_lock
-from ..consul_client.lock_holders import describe_cluster_lock
-from ..facts.diagnostics import ClockOffset
-from ..facts.model import Facts
-from ..facts.paths import AGENT_ZIPAPP, STORE_DIRECTORY
 from ..health.agent_releases import fetch_releases
-from ..ssh.fleet import Fleet, for_each_host
-from ..ssh.queries import measure_clock_offset
-from ..state.cache import read_cached_state
-from ..state.inventory import find_undeployed_edits
-from ..volumes.risk_review import accept_risks, describe_accepted
-from ..workspace.vault.storage import enable_cache
+from ..session.console.command import command
+from ..session.console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
+from ..session.console.options import parse_comma_list
+from ..session.console.output import confirm, print_errors, print_json, print_message, print_table
+from ..session.consul_client.application_lock import destroy_session, fetch_application_holders
+from ..session.consul_client.lock import revoke_cluster_lock
+from ..session.consul_client.lock_holders import describe_cluster_lock
+from ..session.facts.diagnostics import ClockOffset
+from ..session.facts.model import Facts
+from ..session.facts.paths import AGENT_ZIPAPP, STORE_DIRECTORY
+from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.queries import measure_clock_offset
+from ..session.state.cache import read_cached_state
+from ..session.state.inventory import find_undeployed_edits
+from ..session.workspace.vault.storage import enable_cache
+from ..storage.volumes.risk_review import accept_risks, describe_accepted
 from . import plan_file
 from .agent_versions import too_old
 from .data_risks import host_rollback_risks

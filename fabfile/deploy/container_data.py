@@ -14,13 +14,13 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.scripts import load_python_script
-from ..console.activity import Activity
-from ..facts.model import Facts
-from ..placement.capacity import Workload
-from ..ssh.errors import checked
-from ..ssh.fleet import Fleet, for_each_host
-from ..ssh.remote import Remote
-from ..volumes.risks import DataRisk, RiskKind
+from ..config.placement.capacity import Workload
+from ..session.console.activity import Activity
+from ..session.facts.model import Facts
+from ..session.ssh.errors import checked
+from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.remote import Remote
+from ..storage.volumes.risks import DataRisk, RiskKind
 from .plan.model import ApplicationPlan
 
 _MAX_NAMES = 3

@@ -13,14 +13,15 @@ from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
-from ..consul_client.published_services import read_key_trees
-from ..facts import paths
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
-from ..state.cache import read_cached_state
-from ..state.inventory import find_undeployed_edits, require_deployed_hosts
-from ..volumes.risk_review import accept_risks, risk_refusal
-from ..volumes.risks import (
+from ..session.consul_client.published_services import read_key_trees
+from ..session.facts import paths
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from ..session.state.cache import read_cached_state
+from ..session.state.inventory import find_undeployed_edits, require_deployed_hosts
+from ..session.workspace.hosts_file import HOSTS_FILE
+from ..storage.volumes.risk_review import accept_risks, risk_refusal
+from ..storage.volumes.risks import (
     STATE_PREFIXES,
     DataRisk,
     DataState,
@@ -30,7 +31,6 @@ from ..volumes.risks import (
     with_cluster,
     with_services,
 )
-from ..workspace.hosts_file import HOSTS_FILE
 from .checkouts import hosts_checkout_risks
 from .plan.diff import HostPlan
 from .plan.model import DeployPlan

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 
 from ..common.errors import HostError
 from ..common.formatting import sanitize_line
-from ..console.output import print_message
-from ..facts.paths import AGENT_ZIPAPP
-from ..ssh.fleet import Fleet
+from ..session.console.output import print_message
+from ..session.facts.paths import AGENT_ZIPAPP
+from ..session.ssh.fleet import Fleet
 
 _MAX_LOG_LINES, _MAX_LOG_WIDTH = 30, 300  # the worker selects fewer, but its output is not trusted
 

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from invoke.exceptions import Exit
 
 from ..common.errors import NexusError
-from ..console.output import print_errors, print_message
-from ..console.signals import defer_signals
-from ..workspace.editing import FileEdit, undo_edit
+from ..session.console.output import print_errors, print_message
+from ..session.console.signals import defer_signals
+from ..session.workspace.editing import FileEdit, undo_edit
 
 
 @contextmanager

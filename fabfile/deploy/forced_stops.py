@@ -10,7 +10,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.concurrency import run_concurrently
 from ..common.errors import HostError
-from ..ssh.remote import Remote
+from ..session.ssh.remote import Remote
 
 KILL_MESSAGE = "still running {} s after the stop signal; sending SIGKILL"  # from stop-instance.sh
 _TIMEOUT = 5  # seconds

@@ -10,11 +10,11 @@ from invoke.exceptions import Exit
 
 from ..common.polling import Attempts
 from ..config.model.handover import Handover
-from ..console.output import print_message
-from ..consul_client.application_lock import ApplicationLock
 from ..health.queries import fetch_services_health
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
+from ..session.console.output import print_message
+from ..session.consul_client.application_lock import ApplicationLock
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
 from .plan.model import ApplicationPlan
 from .previous_versions import save_previous_versions
 from .publish import ApplicationChange, publish_application

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from ..common.errors import InputError, ValidationError
 from ..config.model.cluster import Cluster
 from ..config.model.service import Published, Services
-from ..console.output import print_warnings
-from ..facts.model import Facts
-from ..ssh.fleet import Fleet, for_each_host
+from ..session.console.output import print_warnings
+from ..session.facts.model import Facts
+from ..session.ssh.fleet import Fleet, for_each_host
 
 _LIST_MISSING = 'for path; do [ -e "$path" ] || printf "%s\\n" "$path"; done'
 # The same deploy may install the program that creates such a path, such as Docker's socket.

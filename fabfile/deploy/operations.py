@@ -20,25 +20,25 @@ from ..common.refusals import Refusal
 from ..config.model.application import with_application
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Published, Services
+from ..config.placement.capacity import Workload
+from ..config.placement.pins import PINS_SINCE
 from ..config.services.warnings import find_backup_warnings
-from ..console.inputs import load_inventory
-from ..console.output import confirm, print_message, print_warnings
-from ..facts.identity import read_identities
-from ..facts.managers import running_managers
 from ..health.agent_releases import fetch_releases
 from ..health.queries import fetch_services_health
 from ..health.url_checks import UrlFinding
-from ..placement.capacity import Workload
-from ..placement.pins import PINS_SINCE
-from ..ssh.fleet import Fleet
-from ..state.cache import read_cached_state
-from ..state.inventory import check_hosts_listed
-from ..state.operations import push_inventory
-from ..volumes.risk_review import accept_risks, describe_accepted, may_not_occur, show_risks
-from ..volumes.risks import parse_data_state
-from ..workspace.state import PULLED_FILE, REPLICATED_FILE
-from ..workspace.vault.service_secrets import require_secrets
-from ..workspace.vault.store import Vault
+from ..session.console.inputs import load_inventory
+from ..session.console.output import confirm, print_message, print_warnings
+from ..session.facts.identity import read_identities
+from ..session.facts.managers import running_managers
+from ..session.ssh.fleet import Fleet
+from ..session.state.cache import read_cached_state
+from ..session.state.inventory import check_hosts_listed
+from ..session.state.operations import push_inventory
+from ..session.workspace.state import PULLED_FILE, REPLICATED_FILE
+from ..session.workspace.vault.service_secrets import require_secrets
+from ..session.workspace.vault.store import Vault
+from ..storage.volumes.risk_review import accept_risks, describe_accepted, may_not_occur, show_risks
+from ..storage.volumes.risks import parse_data_state
 from .agent_versions import refuse_outdated, require_supported_cluster
 from .application_flow import apply_application, prepare_application
 from .checkouts import application_checkout_risks

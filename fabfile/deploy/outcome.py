@@ -12,16 +12,16 @@ from nexus_agents.protocol.service_health import Availability
 
 from ..config.model.cluster import Cluster
 from ..config.model.service import Service
-from ..console.output import print_message
+from ..config.placement.dependencies import find_dependencies
 from ..health.blocked_paths import with_blocked_paths
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
 from ..health.services import ServicesHealth
 from ..health.url_checks import STARTING_PROBLEMS, UrlFinding, UrlProblem, UrlTarget, check_urls, served_routes, url_targets
 from ..health.wait import poll_services
-from ..placement.dependencies import find_dependencies
-from ..postgres.logins import check_owner_logins
-from ..ssh.fleet import Fleet
+from ..session.console.output import print_message
+from ..session.ssh.fleet import Fleet
+from ..storage.postgres.logins import check_owner_logins
 from .failure_log import print_longest_log
 from .plan.dns import route_domains
 from .plan.model import ApplicationPlan

@@ -20,7 +20,7 @@ from ..common.version import VERSION
 from ..config.model.cluster import Cluster
 from ..config.model.postgres import GENERATION_VARIABLE
 from ..config.model.service import Service, Services
-from ..console.output import print_message
+from ..session.console.output import print_message
 from .plan import saved
 from .plan.model import DeployPlan
 

@@ -19,17 +19,17 @@ from ..config.model.postgres import MEMBERS, Database, find_databases
 from ..config.model.record import ServiceSettings
 from ..config.model.service import Published
 from ..config.model.versions import NO_REJECTED_VERSION, find_rollback_blocker
-from ..console.activity import Activity
-from ..console.output import print_message
-from ..consul_client.application_lock import ApplicationLock, application_lock
-from ..facts.managers import running_managers
 from ..health.postgres.members import query_members
 from ..health.queries import fetch_services_health
-from ..postgres.operations import fetch_workers, with_disks
-from ..postgres.plan import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
-from ..volumes.postgres import retire_copies
+from ..session.console.activity import Activity
+from ..session.console.output import print_message
+from ..session.consul_client.application_lock import ApplicationLock, application_lock
+from ..session.facts.managers import running_managers
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from ..storage.postgres.operations import fetch_workers, with_disks
+from ..storage.postgres.plan import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
+from ..storage.volumes.postgres import retire_copies
 from .plan.model import ApplicationPlan, ClusterPlan
 from .plan.observe import probe_hosts, read_under_lock
 from .progress_views import ConsoleProgress

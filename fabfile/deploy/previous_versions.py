@@ -21,19 +21,19 @@ from ..config.model.versions import (
     version_digest,
     without_rollback_marker,
 )
-from ..consul_client.api import Consul, query_first_server
-from ..consul_client.kv import KvEntry, KvStore, Put, values_by_key
-from ..consul_client.published_services import PUBLISHED_PREFIXES, parse_published
-from ..consul_client.service_files import read_files
-from ..delivery.file_plan import list_needed_files
-from ..delivery.plan import Reason
-from ..facts.model import Facts
 from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
 from ..health.services_parser import KV_PREFIXES
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
-from ..workspace.vault.store import Vault
+from ..session.consul_client.api import Consul, query_first_server
+from ..session.consul_client.kv import KvEntry, KvStore, Put, values_by_key
+from ..session.consul_client.published_services import PUBLISHED_PREFIXES, parse_published
+from ..session.consul_client.service_files import read_files
+from ..session.facts.model import Facts
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from ..session.workspace.vault.store import Vault
+from .delivery.file_plan import list_needed_files
+from .delivery.plan import Reason
 from .plan.hosts import with_published_roles
 from .plan.observe import fetch_published
 from .progress_views import create_progress

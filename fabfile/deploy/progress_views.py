@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from threading import Lock
 
 from ..common.formatting import join_truncated
-from ..console.activity import Activity, print_line
-from ..console.output import print_message
-from ..console.verbosity import is_verbose
+from ..session.console.activity import Activity, print_line
+from ..session.console.output import print_message
+from ..session.console.verbosity import is_verbose
 from .plan.model import DeployPlan
 from .views import plan_json, show_plan, show_summary
 

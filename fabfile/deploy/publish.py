@@ -22,16 +22,16 @@ from ..config.model.application import ApplicationState, application_in, with_ap
 from ..config.model.backups import with_volume_policies
 from ..config.model.service import Published, Services
 from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
-from ..consul_client.application_lock import ApplicationLock
-from ..consul_client.kv import Delete, KvConflictError, KvEntry, KvStore, Put, values_by_key
-from ..consul_client.published_services import (
+from ..session.consul_client.application_lock import ApplicationLock
+from ..session.consul_client.kv import Delete, KvConflictError, KvEntry, KvStore, Put, values_by_key
+from ..session.consul_client.published_services import (
     PUBLISHED_PREFIXES,
     desired_services_value,
     parse_published,
     with_running_services,
 )
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
 from .plan.application import check_conflicts
 from .rollout.new_managers import read_disk_states
 

@@ -17,19 +17,19 @@ from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.timing import format_duration
 from nexus_agents.protocol.volumes import VolumePlacement
 
-from ..backups.model import Archives, Unreadable
-from ..backups.recovery_points import last_restore_between, nearest_times
-from ..backups.repositories import load_keyring, read_archives, upload_wal
 from ..common.concurrency import collect_within
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, format_exact_time
 from ..config.model.application import ApplicationState
-from ..console.output import print_message
-from ..consul_client.kv import KvStore, values_by_key
 from ..health.queries import manager_remotes
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
-from ..volumes.releases import dependent_services
+from ..session.console.output import print_message
+from ..session.consul_client.kv import KvStore, values_by_key
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from ..storage.backups.model import Archives, Unreadable
+from ..storage.backups.recovery_points import last_restore_between, nearest_times
+from ..storage.backups.repositories import load_keyring, read_archives, upload_wal
+from ..storage.volumes.releases import dependent_services
 from .plan.model import ApplicationPlan
 
 UPLOAD_TIMEOUT = 30.0  # seconds; a destination that is down must not block a deploy

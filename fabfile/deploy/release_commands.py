@@ -13,11 +13,11 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ..common.errors import HostError
 from ..common.formatting import Reporter
 from ..config.model.service import Published, Service
-from ..console.output import print_message
-from ..consul_client.kv import KvEntry, KvStore, Put
-from ..consul_client.published_services import read_published_services
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
+from ..session.console.output import print_message
+from ..session.consul_client.kv import KvEntry, KvStore, Put
+from ..session.consul_client.published_services import read_published_services
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
 from .failure_log import print_failure_log
 
 

@@ -16,18 +16,18 @@ from ..common.formatting import Reporter
 from ..config.model.application import with_application
 from ..config.model.backups import describe_backup_stops
 from ..config.model.service import Published
-from ..console.output import print_message, print_warnings
-from ..consul_client.kv import KvStore
-from ..facts.managers import reachable_managers, running_managers
-from ..network.packages import require_available
-from ..placement.capacity import Workload
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
-from ..volumes.model import VolumeSurvey, parse_placement
-from ..volumes.standby.hosts import PACKAGE, Requirement, fetch_images
-from ..volumes.standby.operations import StandbyVolumes, apply_plan
-from ..volumes.standby.plan import DEPLOY_HOLD, StandbyPlan, StandbyState, plan_standby
-from ..volumes.transfer import check_matching_uids
+from ..config.placement.capacity import Workload
+from ..session.console.output import print_message, print_warnings
+from ..session.consul_client.kv import KvStore
+from ..session.facts.managers import reachable_managers, running_managers
+from ..session.network.packages import require_available
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from ..storage.volumes.model import VolumeSurvey, parse_placement
+from ..storage.volumes.standby.hosts import PACKAGE, Requirement, fetch_images
+from ..storage.volumes.standby.operations import StandbyVolumes, apply_plan
+from ..storage.volumes.standby.plan import DEPLOY_HOLD, StandbyPlan, StandbyState, plan_standby
+from ..storage.volumes.transfer import check_matching_uids
 from .plan.model import DeployPlan
 from .plan.observe import fetch_workload
 from .plan.planner import published_after

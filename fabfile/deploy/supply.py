@@ -11,18 +11,18 @@ from ..config.model.cluster import Host
 from ..config.model.network import host_address
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published
-from ..delivery.file_plan import plan_service_files
-from ..delivery.images import retry_pulls
-from ..delivery.planner import plan_delivery
-from ..delivery.progress import ProgressListener, run_with_progress
-from ..delivery.service_files import install_service_files
-from ..delivery.transfer import deliver
-from ..delivery.variants import Variants
-from ..facts.model import Facts
-from ..facts.service_files import app_of_path
-from ..network.packages import install_on_host, require_available
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
+from ..session.facts.model import Facts
+from ..session.facts.service_files import app_of_path
+from ..session.network.packages import install_on_host, require_available
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from .delivery.file_plan import plan_service_files
+from .delivery.images import retry_pulls
+from .delivery.planner import plan_delivery
+from .delivery.progress import ProgressListener, run_with_progress
+from .delivery.service_files import install_service_files
+from .delivery.transfer import deliver
+from .delivery.variants import Variants
 from .plan import checks
 from .plan.model import Supply
 

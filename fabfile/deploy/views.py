@@ -8,11 +8,11 @@ from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.timing import LAN
 
 from ..config.model.network import MESH_PORT
-from ..console.output import print_colored, substitute_program_name
-from ..console.verbosity import is_verbose
-from ..delivery.model import SourceUpload
-from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
-from ..volumes.risk_review import show_risks
+from ..session.console.output import print_colored, substitute_program_name
+from ..session.console.verbosity import is_verbose
+from ..session.network.timing import MOST_TOLERANT, describe_distances, describe_profile
+from ..storage.volumes.risk_review import show_risks
+from .delivery.model import SourceUpload
 from .plan.diff import HostPlan, describe_host_plan
 from .plan.model import ClusterPlan, DeployPlan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries

@@ -20,15 +20,15 @@ from nexus_agents.protocol.spec import CheckKind
 from ..common.formatting import sanitize_line
 from ..config.model.service import Service, Services, startup_allowance
 from ..config.model.versions import has_moved_tag
-from ..console.activity import Activity
-from ..console.output import print_message
-from ..console.verbosity import is_verbose
 from ..health import wait as health_wait
 from ..health.postgres.status import replicated_databases
 from ..health.queries import manager_remotes
 from ..health.routing import find_loopback_listeners, probe_routers
 from ..health.services import CrashDetector, ServiceHealth, ServicesHealth
-from ..ssh.fleet import Fleet
+from ..session.console.activity import Activity
+from ..session.console.output import print_message
+from ..session.console.verbosity import is_verbose
+from ..session.ssh.fleet import Fleet
 from .failure_log import print_failure_log
 from .previous_versions import can_roll_back
 from .release_commands import show_failed_release_commands

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from ..artifacts.model import parse_version
 from ..common.version import VERSION
-from ..facts.paths import AGENT_ZIPAPP
-from ..ssh.fleet import for_each_host
-from ..ssh.remote import Remote
+from ..session.artifacts.model import parse_version
+from ..session.facts.paths import AGENT_ZIPAPP
+from ..session.ssh.fleet import for_each_host
+from ..session.ssh.remote import Remote
 
 CURRENT_RELEASE = parse_version(VERSION)[:2]
 

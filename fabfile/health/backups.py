@@ -20,7 +20,7 @@ from nexus_agents.protocol.backups import Failure
 from nexus_agents.protocol.codec import to_data
 
 from ..common.formatting import format_second
-from ..consul_client.kv import KvEntry
+from ..session.consul_client.kv import KvEntry
 from .problems import Problem, ProblemKind
 
 BACKUP_COLUMNS = ("backup of", "to", "state", "last good backup", "last proven restore")

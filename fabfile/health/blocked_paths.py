@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from ..common.errors import HostError
 from ..common.polling import Attempts
-from ..facts.firewalls import blocking_firewalls
-from ..facts.model import Facts
-from ..ssh.fleet import Fleet
+from ..session.facts.firewalls import blocking_firewalls
+from ..session.facts.model import Facts
+from ..session.ssh.fleet import Fleet
 from .reachability import run_probe
 from .url_checks import UrlFinding, UrlProblem, UrlTarget, is_still_unanswered
 

@@ -9,12 +9,12 @@ from invoke.exceptions import Exit
 
 from ..common.errors import InputError
 from ..common.formatting import format_local_time
-from ..console.command import command
-from ..console.inputs import load_inventory
-from ..console.output import confirm, print_json, print_message, substitute_program_name
-from ..console.verbosity import is_verbose
-from ..ssh.fleet import Fleet
-from ..state.operations import require_state_present
+from ..session.console.command import command
+from ..session.console.inputs import load_inventory
+from ..session.console.output import confirm, print_json, print_message, substitute_program_name
+from ..session.console.verbosity import is_verbose
+from ..session.ssh.fleet import Fleet
+from ..session.state.operations import require_state_present
 from .endpoints import route_urls
 from .history import LoggedEvent
 from .primary import fetch_events, promote_manager

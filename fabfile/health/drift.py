@@ -14,9 +14,9 @@ from collections.abc import Iterator
 
 from nexus_agents.protocol.codec import StrEnum
 
-from ..facts.manifest import File, Manifest
-from ..facts.model import Facts, FileFact, FirewallRulesFact
-from ..facts.paths import (
+from ..session.facts.manifest import File, Manifest
+from ..session.facts.model import Facts, FileFact, FirewallRulesFact
+from ..session.facts.paths import (
     AGENT_ZIPAPP,
     CADDY_BINARY,
     CADDYFILE,

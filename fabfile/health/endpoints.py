@@ -12,7 +12,7 @@ from ..common.errors import InputError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.ports import port_ranges_by_protocol
 from ..config.model.service import Service, Services
-from ..ssh.openssh import SshConfigError, resolve_ssh_settings
+from ..session.ssh.openssh import SshConfigError, resolve_ssh_settings
 
 
 def endpoint_lines(cluster: Cluster, services: Services, deployed: Iterable[Route]) -> list[str]:

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from ..common.formatting import pluralize, sanitize_line
-from ..ssh.journal import JournalLine, JournalQuery
+from ..session.ssh.journal import JournalLine, JournalQuery
 
 LOOKBACK = 300.0  # seconds; a lasting error is logged again within this time
 _MAX_LINE_LENGTH = 300  # characters

@@ -19,11 +19,11 @@ from ..common.formatting import sanitize_line
 from ..common.version import VERSION
 from ..config.model.cluster import Cluster, Host
 from ..config.model.postgres import find_databases
-from ..facts.firewalls import blocking_firewalls
-from ..facts.identity import read_identities
-from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
-from ..facts.paths import DELIVERY_UNIT, backup_units, expected_units
-from ..network.timing import deployed_profile
+from ..session.facts.firewalls import blocking_firewalls
+from ..session.facts.identity import read_identities
+from ..session.facts.model import Facts, LeftoverFault, UnmanagedFirewall
+from ..session.facts.paths import DELIVERY_UNIT, backup_units, expected_units
+from ..session.network.timing import deployed_profile
 from .backups import backup_notes, backup_problems, backups_json
 from .delivery import gap_problems
 from .dns import dns_problems

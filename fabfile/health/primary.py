@@ -12,10 +12,10 @@ from nexus_agents.protocol.leadership import EventKind, PromotionRequest
 from ..common.errors import HostError, RefusedError, parsing_host_data
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
-from ..consul_client.api import Consul, query_first_server
-from ..consul_client.kv import KvStore
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
+from ..session.consul_client.api import Consul, query_first_server
+from ..session.consul_client.kv import KvStore
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
 from .history import LoggedEvent, parse_event
 from .queries import fetch_services_health, manager_remotes
 

@@ -21,16 +21,16 @@ from nexus_agents.protocol.keys import (
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.standby import StandbyHealth
 
-from ..artifacts.model import parse_version
 from ..common.errors import HostError, InputError, parsing_host_data
-from ..console.names import NameScope
-from ..consul_client.acl_drift import detect_acl_drift
-from ..consul_client.api import Consul, parse_member_liveness, query_first_server
-from ..consul_client.kv import KvEntry, KvStore, json_by_key
-from ..facts.model import Facts
-from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
-from ..workspace.vault.store import Vault
+from ..session.artifacts.model import parse_version
+from ..session.console.names import NameScope
+from ..session.consul_client.acl_drift import detect_acl_drift
+from ..session.consul_client.api import Consul, parse_member_liveness, query_first_server
+from ..session.consul_client.kv import KvEntry, KvStore, json_by_key
+from ..session.facts.model import Facts
+from ..session.ssh.fleet import Fleet
+from ..session.ssh.remote import Remote
+from ..session.workspace.vault.store import Vault
 from .agent_releases import CURRENT_RELEASE, fetch_releases
 from .backups import parse_backup_health
 from .delivery import parse_gaps

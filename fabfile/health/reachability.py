@@ -14,9 +14,9 @@ from ..common.errors import parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.scripts import load_python_script
 from ..config.model.network import MESH_DEVICE, MESH_PORT, ROUTER_MARK
-from ..facts.firewalls import FIREWALLD_NAME, firewalld_commands
-from ..facts.model import UnmanagedFirewall
-from ..ssh.remote import Remote
+from ..session.facts.firewalls import FIREWALLD_NAME, firewalld_commands
+from ..session.facts.model import UnmanagedFirewall
+from ..session.ssh.remote import Remote
 from .model import ClusterHealth, HostHealth
 from .network import NetworkHealth
 

@@ -16,9 +16,9 @@ from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, 
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import join_truncated
 from ..common.polling import Attempts
-from ..facts.paths import ROUTER_UNIT
-from ..ssh.fleet import Fleet, for_each_host
-from ..ssh.remote import Remote
+from ..session.facts.paths import ROUTER_UNIT
+from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.remote import Remote
 from .network import NetworkHealth
 from .problems import Problem, ProblemKind
 from .queries import fetch_services_health

@@ -21,7 +21,7 @@ from nexus_agents.protocol.standby import StandbyHealth
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from ..config.model.overrides import Override
-from ..placement.capacity import Workload
+from ..config.placement.capacity import Workload
 from .jobs import JobHealth
 from .maintenance import DrainedHost
 from .network import NetworkHealth

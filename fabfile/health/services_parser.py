@@ -29,9 +29,9 @@ from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 from ..common.formatting import sanitize_line
 from ..config.model.overrides import list_overrides
 from ..config.model.record import ApplicationRecord
-from ..consul_client.kv import KvEntry, json_by_key, values_by_key
-from ..consul_client.published_services import parse_stops
-from ..placement.capacity import Workload
+from ..config.placement.capacity import Workload
+from ..session.consul_client.kv import KvEntry, json_by_key, values_by_key
+from ..session.consul_client.published_services import parse_stops
 from .jobs import parse_jobs
 from .maintenance import parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import parse_network_health

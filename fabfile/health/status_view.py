@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from rich.text import Text
 
 from ..common.formatting import join_truncated, pluralize, sanitize_line
-from ..console.output import print_table, substitute_program_name
-from ..console.terminal import create_console
-from ..network.timing import describe_profile
+from ..session.console.output import print_table, substitute_program_name
+from ..session.console.terminal import create_console
+from ..session.network.timing import describe_profile
 from .backups import BACKUP_COLUMNS, backup_rows
 from .dns import describe_records
 from .model import ClusterHealth

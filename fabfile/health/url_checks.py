@@ -27,9 +27,9 @@ from ..common.formatting import join_truncated, sanitize_line
 from ..common.tls import probe_context
 from ..config.model.cluster import Cluster
 from ..config.services.keys.certificates import PRIVATE_SUFFIXES
-from ..console.activity import Activity
-from ..facts.firewalls import FIREWALLD_NAME
-from ..facts.model import Facts
+from ..session.console.activity import Activity
+from ..session.facts.firewalls import FIREWALLD_NAME
+from ..session.facts.model import Facts
 from .endpoints import public_address, route_url
 
 _TIMEOUT = 4.0  # seconds for a lookup, a connection or a TLS handshake; TCP resends a lost SYN after 1 and 3

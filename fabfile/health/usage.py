@@ -11,8 +11,8 @@ from nexus_agents.protocol.monitoring import STATS_FILE, InstanceStats, WorkerSt
 
 from ..common.concurrency import collect_within
 from ..common.formatting import format_bytes
-from ..facts.paths import STATS_DIRECTORY
-from ..ssh.fleet import Fleet
+from ..session.facts.paths import STATS_DIRECTORY
+from ..session.ssh.fleet import Fleet
 from .postgres.status import listed_services
 from .services import ServicesHealth
 

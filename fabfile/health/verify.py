@@ -20,15 +20,15 @@ from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import pluralize
 from ..common.polling import Attempts
 from ..common.scripts import load_shell_script
-from ..consul_client.api import Consul, query_first_server
-from ..consul_client.kv import KvStore
-from ..facts.paths import ROUTER_UNIT
-from ..ssh.fleet import Fleet, for_each_host
-from ..ssh.journal import read_journals
-from ..ssh.remote import Remote
-from ..workspace.state import StateDirectory
-from ..workspace.vault.pki import WARN_DAYS, days_left
-from ..workspace.vault.store import Vault
+from ..session.consul_client.api import Consul, query_first_server
+from ..session.consul_client.kv import KvStore
+from ..session.facts.paths import ROUTER_UNIT
+from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.journal import read_journals
+from ..session.ssh.remote import Remote
+from ..session.workspace.state import StateDirectory
+from ..session.workspace.vault.pki import WARN_DAYS, days_left
+from ..session.workspace.vault.store import Vault
 from .guarantees import GUARANTEES, TRACE_GUARANTEES
 from .history import TermLog, Trace, build_trace, parse_actions, parse_term_log
 from .log_errors import error_query, summarize_log_errors

@@ -9,7 +9,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.formatting import format_local_time
-from ..console.output import print_table
+from ..session.console.output import print_table
 from .jobs import JobHealth
 from .postgres.status import DatabaseHealth, listed_services
 from .services import HOST_DOWN_LABEL, InstanceHealth, ServiceHealth, ServicesHealth, summarize_places

@@ -16,7 +16,7 @@ from ..common.errors import HostError
 from ..common.formatting import join_truncated
 from ..common.scripts import load_shell_script
 from ..config.model.cluster import majority
-from ..ssh.fleet import Fleet
+from ..session.ssh.fleet import Fleet
 from .postgres.status import DatabaseHealth, replicated_databases
 from .queries import fetch_services_health, manager_remotes
 from .services import InstanceHealth, ServiceHealth, ServicesHealth

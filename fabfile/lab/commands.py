@@ -11,8 +11,8 @@ from invoke.context import Context
 
 from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
-from ..console.command import command
-from ..console.output import confirm, print_errors, print_json, print_table, substitute_program_name
+from ..session.console.command import command
+from ..session.console.output import confirm, print_errors, print_json, print_table, substitute_program_name
 from . import compose, demo_services, nodes, os_releases
 from . import vm as lab_vm
 from .requirements import require_linux

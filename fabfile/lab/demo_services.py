@@ -14,9 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from ..common.errors import NexusError
-from ..state.operations import ClusterVault
-from ..workspace.hosts_file import load_hosts_file
-from ..workspace.vault.service_secrets import load_service_secrets, set_secret
+from ..session.state.operations import ClusterVault
+from ..session.workspace.hosts_file import load_hosts_file
+from ..session.workspace.vault.service_secrets import load_service_secrets, set_secret
 from . import compose, engine, keys, paths
 from .compose import NODES
 from .nodes import STATE_DIRECTORY

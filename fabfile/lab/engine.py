@@ -19,10 +19,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..artifacts import debian
 from ..common.errors import ArtifactError, NexusError
 from ..common.paths import home_directory
 from ..common.polling import Attempts
+from ..session.artifacts import debian
 from . import apt, daemons
 from .apt import Log
 

@@ -16,8 +16,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..artifacts.debian import mirror_sites
 from ..common.errors import NexusError
+from ..session.artifacts.debian import mirror_sites
 from . import apt, os_releases
 from .apt import Log
 from .engine import DOCKER_CLI_PACKAGE, Engine

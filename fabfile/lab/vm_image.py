@@ -10,9 +10,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..artifacts.binaries import cache_dir
 from ..common.errors import NexusError
 from ..common.file_lock import wait_for_lock
+from ..session.artifacts.binaries import cache_dir
 from . import apt, node_image
 from .apt import Log
 from .node_image import build_failure_reason

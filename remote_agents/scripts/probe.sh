@@ -14,7 +14,7 @@ export LC_ALL PATH
 say() { printf '%s\n' "$*"; }
 
 # Each process and each command substitution costs about a millisecond, so raw program output is passed through where
-# possible and parsed by fabfile/facts/probe.py. awk reads the longer files, because the shell's `read` makes one system call
+# possible and parsed by fabfile/session/facts/probe.py. awk reads the longer files, because the shell's `read` makes one system call
 # per byte.
 machine() {
   date '+now %s.%N'
@@ -198,7 +198,7 @@ firewall() {
 # Print the input filters of other firewalls: the chains and verdicts of each nft table (including iptables-nft) that hooks
 # `input`, and the iptables-legacy rules if its module is in use. Long chains are cut to their first rules and the last one.
 # Without nft, iptables lists its own rules. `firewalls known` means that nft listed the complete ruleset.
-# fabfile/facts/firewalls.py evaluates the output.
+# fabfile/session/facts/firewalls.py evaluates the output.
 other_firewalls() {
   if command -v nft >/dev/null 2>&1; then
     { nft -s -t list ruleset 2>/dev/null && say complete; } | awk '

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fabfile.config.model.cluster import Cluster
-from fabfile.workspace.hosts_file import load_hosts_file
+from fabfile.session.workspace.hosts_file import load_hosts_file
 from tests.bench.harness import machine, tools
 from tests.bench.harness.end_state import EndState, prepare
 from tests.bench.harness.measure import Progress, Tool, run, run_rounds

@@ -22,9 +22,9 @@ from typing import Any
 import yaml
 
 from fabfile.common.errors import InputError, NexusError
-from fabfile.facts.paths import RESTIC_BINARY
 from fabfile.lab import engine, nodes
 from fabfile.lab.compose import ORACLE_NODE
+from fabfile.session.facts.paths import RESTIC_BINARY
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.report import format_number, goal_line, table

@@ -10,10 +10,10 @@ from invoke.exceptions import Exit
 
 from fabfile.common.errors import InputError
 from fabfile.config.model.cluster import Cluster
-from fabfile.console.command import command
-from fabfile.console.inputs import load_inventory
-from fabfile.console.output import confirm, print_message
 from fabfile.lab.requirements import require_linux
+from fabfile.session.console.command import command
+from fabfile.session.console.inputs import load_inventory
+from fabfile.session.console.output import confirm, print_message
 
 _ALTERNATIVE = "read the results in docs/benchmarks.md"
 _HELP = {

@@ -9,8 +9,8 @@ from invoke.context import Context
 
 from fabfile.common.errors import NexusError
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.console.command import command
-from fabfile.console.output import print_message
+from fabfile.session.console.command import command
+from fabfile.session.console.output import print_message
 from tests.commands.testing import SITE_STEP
 
 

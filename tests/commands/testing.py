@@ -24,13 +24,13 @@ from fabfile.common.atomic_write import write_atomically
 from fabfile.common.errors import InputError
 from fabfile.common.formatting import format_file_timestamp, quote_value
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.console.command import command
-from fabfile.console.options import parse_comma_list
-from fabfile.console.output import print_message, print_table
-from fabfile.console.signals import TerminationInterrupt
 from fabfile.lab import apt
 from fabfile.lab.requirements import require_linux
-from fabfile.workspace.git import read_label
+from fabfile.session.console.command import command
+from fabfile.session.console.options import parse_comma_list
+from fabfile.session.console.output import print_message, print_table
+from fabfile.session.console.signals import TerminationInterrupt
+from fabfile.session.workspace.git import read_label
 from nexus_agents.protocol.codec import encode, try_decode
 
 SIMULATION = "simulation"

@@ -15,7 +15,7 @@ from fabric import Connection, Group
 
 from fabfile.api import HostKeyError, InputError, connect
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.ssh.host_keys.known_hosts import UntrustedKeyError
+from fabfile.session.ssh.host_keys.known_hosts import UntrustedKeyError
 from tests.support.hosts.loopback_sshd import Sshd, client_key, sshd
 
 EXAMPLE = RESOURCES_DIR / "examples/custom-tasks/tasks.py"

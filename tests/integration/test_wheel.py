@@ -18,14 +18,14 @@ from fabfile.common.version import VERSION
 RENDER = """
 import sys
 from pathlib import Path
-from nexus_ops.artifacts.agents import build_agents
-from nexus_ops.artifacts.model import Artifact
+from nexus_ops.session.artifacts.agents import build_agents
+from nexus_ops.session.artifacts.model import Artifact
 from nexus_ops.common import resources
 from nexus_ops.common.scripts import load_python_script, load_shell_script
 from nexus_ops.config.inventory.parser import parse_inventory
 from nexus_ops.deploy.desired.host import ClusterContext, desired_manifest
-from nexus_ops.facts.addresses import HostAddress
-from nexus_ops.workspace.vault.store import Vault
+from nexus_ops.session.facts.addresses import HostAddress
+from nexus_ops.session.workspace.vault.store import Vault
 
 root = Path(sys.argv[1])
 text = "cluster: c\\nhosts: {m1: {ssh: 198.51.100.1, roles: [manager, worker, loadbalancer]}}\\n"

@@ -7,8 +7,8 @@ import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from fabfile.cluster.restore_plan import merge_keys
-from fabfile.consul_client.stored_state import HostDiskState
+from fabfile.operations.cluster.restore_plan import merge_keys
+from fabfile.session.consul_client.stored_state import HostDiskState
 from nexus_agents.common.network_state import NetworkState
 from nexus_agents.protocol.codec import decode, valid_entries
 from nexus_agents.protocol.spec import ServiceSpec

@@ -12,7 +12,7 @@ import subprocess
 import sys
 from threading import Thread
 
-from fabfile.console.attach import AttachedTerminal
+from fabfile.session.console.attach import AttachedTerminal
 
 HOST_PROGRAM = """
 import sys

@@ -8,8 +8,8 @@ import pytest
 
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
-from fabfile.ssh.fleet import close_spare_remotes
-from fabfile.state import copies, operations
+from fabfile.session.ssh.fleet import close_spare_remotes
+from fabfile.session.state import copies, operations
 from tests.support.cli_types import RunCli
 
 

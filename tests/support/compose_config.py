@@ -10,8 +10,8 @@ from typing import Any
 
 from fabfile.config.model.service import Service, Services
 from fabfile.config.services.parser import parse_services
-from fabfile.importers.convert import convert_files
-from fabfile.importers.files import open_project_files
+from fabfile.onboarding.importers.convert import convert_files
+from fabfile.onboarding.importers.files import open_project_files
 
 Settings = dict[str, Any]
 

@@ -20,7 +20,7 @@ import dns.tsig
 import dns.update
 import pytest
 
-from fabfile.artifacts.binaries import cache_dir
+from fabfile.session.artifacts.binaries import cache_dir
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings, zone_of
 from tests.support.local_servers import TIMEOUT, free_ports, wait
 

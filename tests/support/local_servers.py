@@ -16,8 +16,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from fabfile.artifacts.binaries import cache_dir
-from fabfile.artifacts.model import Artifact
+from fabfile.session.artifacts.binaries import cache_dir
+from fabfile.session.artifacts.model import Artifact
 from tests.support.platforms import IS_LINUX
 
 TIMEOUT = 60.0  # seconds; only a failing test waits this long

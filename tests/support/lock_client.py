@@ -13,8 +13,8 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from fabfile.consul_client.application_lock import application_lock
-from fabfile.consul_client.lock import Wait, cluster_lock
+from fabfile.session.consul_client.application_lock import application_lock
+from fabfile.session.consul_client.lock import Wait, cluster_lock
 from tests.support.consul.real_api import Api
 from tests.support.hosts.directory_hosts import DirectoryRemote
 from tests.support.samples.cluster import make_cluster
@@ -40,7 +40,7 @@ def main(directory: str, port: str, machine: str, app: str = "") -> None:
     if machine == "remote":
         patch("socket.gethostname", lambda: "elsewhere").start()
         for name, value in {**SHORT_TIMES, "application_lock._RENEW_INTERVAL": 0.2}.items():
-            patch(f"fabfile.consul_client.{name}", value).start()
+            patch(f"fabfile.session.consul_client.{name}", value).start()
     servers = managers(Path(directory), int(port))
     app, _, volume = app.partition("_")  # a volume's name takes the lock as a volume command does
     own = application_lock(servers, app, "other", print, changes_volumes=bool(volume))

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.binaries import cache_dir, resolve_pinned
-from fabfile.artifacts.model import Program
 from fabfile.common.errors import ArtifactUnavailableError
+from fabfile.session.artifacts.binaries import cache_dir, resolve_pinned
+from fabfile.session.artifacts.model import Program
 from tests.support.caddy.binaries import ARCH
 from tests.support.local_servers import unpacked_binary
 from tests.support.platforms import skip_unless_linux

@@ -11,11 +11,11 @@ from threading import Thread
 from types import SimpleNamespace
 from typing import Any, cast
 
-from fabfile.artifacts.source_store import SourceStore
-from fabfile.delivery.model import SourceUpload
-from fabfile.delivery.sources import upload_source
-from fabfile.ssh.execute import CommandResult
-from fabfile.ssh.remote import Remote
+from fabfile.deploy.delivery.model import SourceUpload
+from fabfile.deploy.delivery.sources import upload_source
+from fabfile.session.artifacts.source_store import SourceStore
+from fabfile.session.ssh.execute import CommandResult
+from fabfile.session.ssh.remote import Remote
 
 
 class SourceHost:

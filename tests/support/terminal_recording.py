@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.terminal_theme import MONOKAI
 from rich.text import Text
 
-from fabfile.console.prompts import expected_answer
+from fabfile.session.console.prompts import expected_answer
 
 COLUMNS = 100
 

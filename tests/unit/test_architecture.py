@@ -27,29 +27,28 @@ PURE_PATTERNS = (
     "**/checks.py",
     "**/checks/*.py",
     "config/**/*.py",
-    "placement/*.py",
-    "facts/*.py",
+    "session/facts/*.py",
     "deploy/desired/*.py",
-    "importers/formats/*.py",
+    "onboarding/importers/formats/*.py",
 )
 OTHER_PURE_MODULES = {
-    "artifacts": "dockerignore source_entries vulnerabilities",
-    "cluster": "restore_network restore_plan",
+    "session/artifacts": "dockerignore source_entries vulnerabilities",
+    "operations/cluster": "restore_network restore_plan",
     "common": "errors formatting resources secret_detection secret_keys strict_json",
-    "console": "prompts",
-    "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
+    "session/console": "prompts",
+    "session/consul_client": "acl_policies quorum snapshot_format unknown_credentials",
     "deploy/plan": "compatibility diff hosts network placement saved waves",
-    "delivery": "file_contents file_plan plan variants",
-    "doctor": "diagnose outdated",
+    "deploy/delivery": "file_contents file_plan plan variants",
+    "observe/doctor": "diagnose outdated",
     "health": "drift guarantees history jobs log_errors maintenance problems reachability services services_parser",
     "health/postgres": "status",
-    "importers": "builds convert mounts ports secrets values writer",
-    "monitoring": "prometheus",
-    "network": "peers timing",
-    "postgres": "expand plan snapshots",
-    "ssh": "settings",
-    "volumes": "risks",
-    "workspace/vault": "credentials redaction serialization",
+    "onboarding/importers": "builds convert mounts ports secrets values writer",
+    "observe/monitoring": "prometheus",
+    "session/network": "peers timing",
+    "storage/postgres": "expand plan snapshots",
+    "session/ssh": "settings",
+    "storage/volumes": "risks",
+    "session/workspace/vault": "credentials redaction serialization",
 }
 IO_MODULES = {
     *("socket", "subprocess", "http", "urllib", "requests", "fabric", "invoke", "paramiko", "consul", "rich"),
@@ -147,7 +146,7 @@ def test_only_the_kv_store_accesses_keys_and_transactions() -> None:
     """Other modules use neither py-consul's `kv` and `txn`, nor the URLs behind them."""
     access = re.compile(r"v1/(kv|txn)\b|(?<!consul_client)(?<!from )\.(kv|txn)\b")
     users = [path for path in sources(OPERATOR) if access.search(path.read_text())]
-    assert users == [OPERATOR / "consul_client/kv.py"]
+    assert users == [OPERATOR / "session/consul_client/kv.py"]
 
 
 def test_host_code_imports_only_bundled_libraries() -> None:

@@ -16,16 +16,16 @@ from typing import Any
 import pytest
 from voluptuous import Invalid
 
-from fabfile.artifacts.project_paths import ProjectPaths
-from fabfile.artifacts.source_entries import parse_ignore_file
-from fabfile.artifacts.source_scan import scan_source
-from fabfile.artifacts.source_store import SourceStore
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.common.tls import verifying_context
 from fabfile.config.services.keys import schedule
 from fabfile.config.yaml.file_reader import PathRefusedError
-from fabfile.consul_client import lock_holders
-from fabfile.ssh import sudo
+from fabfile.session.artifacts.project_paths import ProjectPaths
+from fabfile.session.artifacts.source_entries import parse_ignore_file
+from fabfile.session.artifacts.source_scan import scan_source
+from fabfile.session.artifacts.source_store import SourceStore
+from fabfile.session.consul_client import lock_holders
+from fabfile.session.ssh import sudo
 from tests.support.cli_types import RunCli
 
 # An import contract in pyproject.toml ensures that the operator imports no other agent code.

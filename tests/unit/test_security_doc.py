@@ -10,7 +10,7 @@ from pyrage import x25519
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.cluster import AlertSettings, BackupDestination
 from fabfile.config.model.secrets import Token
-from fabfile.workspace.vault.credentials import token_names
+from fabfile.session.workspace.vault.credentials import token_names
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings
 from tests.support.samples.cluster import CLUSTER, CONTEXT, HOSTS, SECRETS, desired_manifest
 

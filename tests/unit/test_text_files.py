@@ -6,20 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.build_context import check_context, read_context
-from fabfile.artifacts.source_scan import scan_source
-from fabfile.artifacts.source_store import SourceStore
-from fabfile.cluster.commands.secrets import read_passphrase
 from fabfile.common.errors import InputError
 from fabfile.common.strict_json import parse_json_object
 from fabfile.common.text import NotUtf8Error
 from fabfile.config.model.image import ImageBuild
 from fabfile.config.services.parser import parse_services
-from fabfile.init.files import plan_ignore_files
-from fabfile.ssh import sudo
-from fabfile.ssh.host_keys.known_hosts import read_known_hosts
-from fabfile.state.recovery import read_recovery_key
-from fabfile.workspace.vault import pki
+from fabfile.onboarding.init.files import plan_ignore_files
+from fabfile.operations.cluster.commands.secrets import read_passphrase
+from fabfile.session.artifacts.build_context import check_context, read_context
+from fabfile.session.artifacts.source_scan import scan_source
+from fabfile.session.artifacts.source_store import SourceStore
+from fabfile.session.ssh import sudo
+from fabfile.session.ssh.host_keys.known_hosts import read_known_hosts
+from fabfile.session.state.recovery import read_recovery_key
+from fabfile.session.workspace.vault import pki
 
 BOM = b"\xef\xbb\xbf"
 

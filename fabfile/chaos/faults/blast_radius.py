@@ -19,10 +19,10 @@ from nexus_agents.protocol.delivery_health import Gap
 
 from ...config.model.cluster import Cluster, majority
 from ...config.model.service import Service, Services
+from ...config.placement.capacity import Workload
+from ...config.placement.outages import Cause, Effect, Outage, describe_impacts, predict_outage
 from ...health.postgres.model import Member
 from ...health.services import ServiceHealth, ServicesHealth
-from ...placement.capacity import Workload
-from ...placement.outages import Cause, Effect, Outage, describe_impacts, predict_outage
 from .model import Fault
 from .targets import Target
 

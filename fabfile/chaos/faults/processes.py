@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ...config.model.cluster import Role
-from ...facts.paths import DNS_UNIT, MESH_UNIT
+from ...session.facts.paths import DNS_UNIT, MESH_UNIT
 from ..limits import DrillGuarantee
 from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, GamedayRun
 

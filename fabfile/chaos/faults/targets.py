@@ -13,8 +13,8 @@ from ...common.formatting import pluralize, quote_value
 from ...config.model.cluster import ROLES, Cluster, Host, Role
 from ...config.model.network import subnet_of
 from ...config.yaml.schema import did_you_mean
-from ...facts.addresses import HostAddress
 from ...health.services import ServicesHealth
+from ...session.facts.addresses import HostAddress
 from .model import TARGET_FORMS, Fault
 
 _SINGLE_HOST_KINDS = ("one", "primary", "raft-leader")

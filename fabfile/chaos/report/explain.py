@@ -11,7 +11,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from ...console.output import substitute_program_name
+from ...session.console.output import substitute_program_name
 from ..faults.model import Fault
 from ..limits import DrillGuarantee
 

@@ -19,7 +19,7 @@ from ...common.formatting import (
     pluralize,
     sanitize_line,
 )
-from ...console.output import substitute_program_name
+from ...session.console.output import substitute_program_name
 from ..limits import Verdict
 from ..verdict.measures import Measure, MeasureKind, build_measures, compare_with_earlier, format_latencies
 from ..verdict.record import DrillRecord, count_verdicts, earlier_runs

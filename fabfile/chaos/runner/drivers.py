@@ -16,11 +16,11 @@ from typing import Protocol
 
 from ...common.errors import HostError
 from ...common.scripts import load_shell_script
-from ...facts.model import LeftoverFault, parse_leftover_faults
-from ...facts.paths import MANAGED_UNITS
-from ...hosts.clean import clean_host
-from ...ssh.fleet import Fleet, for_each_host
-from ...ssh.remote import Remote
+from ...operations.hosts.clean import clean_host
+from ...session.facts.model import LeftoverFault, parse_leftover_faults
+from ...session.facts.paths import MANAGED_UNITS
+from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.remote import Remote
 
 SCRIPT_STATUSES = ("armed", "injected", "reverted", "present", "absent", "refused", "failed")
 

@@ -16,14 +16,14 @@ from functools import partial
 from ...common.errors import HostError, NexusError, RefusedError
 from ...common.refusals import Refusal
 from ...config.model.objective import Objective
-from ...consul_client import lock
 from ...health import queries
 from ...health.history import Trace
 from ...health.postgres.members import query_members
 from ...health.verify import fetch_trace
-from ...ssh.fleet import Fleet, for_each_host
-from ...ssh.remote import Remote
-from ...workspace.state import StateDirectory
+from ...session.consul_client import lock
+from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.remote import Remote
+from ...session.workspace.state import StateDirectory
 from ..faults import catalog, postgres, targets
 from ..limits import Verdict
 from ..verdict.evaluate import decide_verdict, measurement_errors

@@ -11,13 +11,13 @@ from pathlib import Path
 from ...common.errors import NexusError, RefusedError
 from ...common.formatting import sanitize
 from ...common.refusals import Refusal
-from ...console.inputs import require_hosts_file
-from ...consul_client.ownership import read_ownership
 from ...deploy.data_risks import refuse_pending_risks
 from ...health.ownership import owner_duties
-from ...ssh import sudo
-from ...ssh.fleet import Fleet
-from ...workspace.vault.storage import enable_cache
+from ...session.console.inputs import require_hosts_file
+from ...session.consul_client.ownership import read_ownership
+from ...session.ssh import sudo
+from ...session.ssh.fleet import Fleet
+from ...session.workspace.vault.storage import enable_cache
 from .state import DrillRun
 from .waits import elapsed_seconds
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 
-from ...placement.outages import Effect
+from ...config.placement.outages import Effect
 from ..verdict.record import ObservedOutage, Prediction, RowStats
 from .load import ROUTE_RATE, LoadTarget, RequestSample
 from .plan import DrillPlan

@@ -16,10 +16,10 @@ from ...common.refusals import Refusal
 from ...common.scripts import load_python_script, load_shell_script
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
-from ...facts.addresses import HostAddress
+from ...config.placement.outages import Cause, Effect, Outage
 from ...health.postgres.model import Member, find_leader
 from ...health.services import ServicesHealth
-from ...placement.outages import Cause, Effect, Outage
+from ...session.facts.addresses import HostAddress
 from ..faults import bad_version, blast_radius, catalog, postgres, standbys, targets
 from ..faults.guarantees import GUARANTEES, Expectation, select_expectation
 from ..faults.model import Fault

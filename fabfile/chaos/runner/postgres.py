@@ -14,7 +14,7 @@ from ...common.refusals import Refusal
 from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
 from ...health.postgres.members import run_in_member
 from ...health.postgres.model import Member
-from ...ssh.fleet import Fleet
+from ...session.ssh.fleet import Fleet
 from ..verdict.record import RowStats
 
 WARMUP_ROWS = 40  # before the fault, so that a lagging standby has rows to miss

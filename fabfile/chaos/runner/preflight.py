@@ -16,18 +16,18 @@ from ...common.errors import HostError, RefusedError
 from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ...config.model.postgres import find_databases
-from ...consul_client.api import Consul
-from ...consul_client.published_services import read_deployed_services
+from ...config.placement.capacity import Workload
 from ...deploy.container_data import fetch_instance_risks
-from ...facts.addresses import resolve_addresses
-from ...facts.identity import read_identities
 from ...health.postgres.members import query_members
 from ...health.queries import check_balancers, fetch_consul_status, manager_remotes
-from ...network.timing import deployed_profile
-from ...placement.capacity import Workload
-from ...ssh.fleet import Fleet
-from ...ssh.remote import Remote
-from ...workspace.state import StateDirectory
+from ...session.consul_client.api import Consul
+from ...session.consul_client.published_services import read_deployed_services
+from ...session.facts.addresses import resolve_addresses
+from ...session.facts.identity import read_identities
+from ...session.network.timing import deployed_profile
+from ...session.ssh.fleet import Fleet
+from ...session.ssh.remote import Remote
+from ...session.workspace.state import StateDirectory
 from .plan import DrillInputs, DrillPlan
 from .prober import Observation, steady_state_problems
 

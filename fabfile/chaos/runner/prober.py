@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 
 from ...common.errors import HostError, parsing_host_data
 from ...config.model.cluster import Cluster
-from ...consul_client.api import Consul, member_liveness
-from ...consul_client.kv import KvStore
 from ...health.services import ServicesHealth
 from ...health.services_parser import KV_PREFIXES, parse_services_health
-from ...ssh.remote import Remote
+from ...session.consul_client.api import Consul, member_liveness
+from ...session.consul_client.kv import KvStore
+from ...session.ssh.remote import Remote
 
 PROBE_INTERVAL = 0.25  # seconds
 

@@ -13,9 +13,9 @@ from invoke.tasks import Task
 
 from ...chaos.faults.catalog import ALL_FAULTS
 from ...chaos.faults.model import Fault
-from ...console.output import substitute_program_name
-from ...console.terminal import CLOSED_PIPE_EXIT_CODE
-from ...ssh.sudo import PASSWORD_FILE_VARIABLE
+from ...session.console.output import substitute_program_name
+from ...session.console.terminal import CLOSED_PIPE_EXIT_CODE
+from ...session.ssh.sudo import PASSWORD_FILE_VARIABLE
 from ..arguments import OPTIONAL_POSITIONALS
 from .topics import CHAOS_TOPIC, DRILL_EXIT_CODES, TOPICS, Entry, Topic
 

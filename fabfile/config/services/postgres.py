@@ -1,4 +1,4 @@
-"""Validate an entry with `postgres`, and make it a single server. `postgres/expand.py` adds members during a deploy."""
+"""Validate an entry with `postgres`, and make it a single server. `storage/postgres/expand.py` adds members later."""
 
 from __future__ import annotations
 

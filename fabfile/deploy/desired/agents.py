@@ -16,17 +16,17 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.dns import DnsSettings
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
-from ...artifacts.model import AgentProgram, VersionNumbers
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.inventory.alerts import alert_secret_names, substitute_secrets
 from ...config.inventory.dns import read_dns_secret
 from ...config.model.cluster import AlertSettings, Cluster, Host
 from ...config.model.secrets import SCRAPE_CERT, Secrets
-from ...facts.addresses import HostAddress
-from ...facts.identity import original_id
-from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
-from ...facts.paths import (
+from ...session.artifacts.model import AgentProgram, VersionNumbers
+from ...session.facts.addresses import HostAddress
+from ...session.facts.identity import original_id
+from ...session.facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
+from ...session.facts.paths import (
     AGENT_BY_ROLE,
     AGENT_UNIT_FILE_FORMAT,
     AGENT_ZIPAPP,

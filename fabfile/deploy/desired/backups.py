@@ -20,13 +20,13 @@ from nexus_agents.protocol.backups import (
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.keys import BACKUPS_SLICE
 
-from ...artifacts.model import AgentProgram, Artifact, Program
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
-from ...facts import paths
-from ...facts.manifest import Account, File, Manifest, Unit, compute_stamp, text_file
-from ...workspace.vault.backups import backup_master_key, keyring
+from ...session.artifacts.model import AgentProgram, Artifact, Program
+from ...session.facts import paths
+from ...session.facts.manifest import Account, File, Manifest, Unit, compute_stamp, text_file
+from ...session.workspace.vault.backups import backup_master_key, keyring
 
 # Cleaning a host deletes the home directories of its accounts, so the repositories must not be in one.
 SERVER_ACCOUNT = Account("nexus-backup-server", "/nonexistent")

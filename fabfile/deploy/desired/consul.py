@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
-from ...artifacts.model import Artifact
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
-from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
-from ...facts.paths import CONSUL_BINARY, CONSUL_CONFIG_DIRECTORY, CONSUL_TLS_DIRECTORY, CONSUL_UNIT_FILE
+from ...session.artifacts.model import Artifact
+from ...session.facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
+from ...session.facts.paths import CONSUL_BINARY, CONSUL_CONFIG_DIRECTORY, CONSUL_TLS_DIRECTORY, CONSUL_UNIT_FILE
 
 # Its group grants access to the API socket. No process runs as this user.
 API_ACCOUNT = Account("consul-api", "/nonexistent")

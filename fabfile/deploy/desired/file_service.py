@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from nexus_agents.protocol.delivery import FILE_PORT
 from nexus_agents.protocol.service_files import file_service_token
 
-from ...artifacts.model import AgentProgram
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
-from ...facts.manifest import Account, Manifest, Unit, compute_stamp, text_file
-from ...facts.paths import FILES_SETTINGS_FILE, FILES_SOCKET, FILES_TOKEN_FILE, FILES_UNITS, SYSTEMD_DIRECTORY
-from ...workspace.vault.credentials import service_files_key, token_names
+from ...session.artifacts.model import AgentProgram
+from ...session.facts.manifest import Account, Manifest, Unit, compute_stamp, text_file
+from ...session.facts.paths import FILES_SETTINGS_FILE, FILES_SOCKET, FILES_TOKEN_FILE, FILES_UNITS, SYSTEMD_DIRECTORY
+from ...session.workspace.vault.credentials import service_files_key, token_names
 
 FILES_ACCOUNT = Account("nexus-files", "/nonexistent")
 

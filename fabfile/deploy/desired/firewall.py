@@ -24,10 +24,10 @@ from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.network import MESH_PORT, ROUTER_MARK
 from ...config.model.ports import port_ranges_by_protocol
-from ...facts.addresses import HostAddress
-from ...facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
-from ...facts.model import Facts, FileFact, UnmanagedChain
-from ...facts.paths import (
+from ...session.facts.addresses import HostAddress
+from ...session.facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
+from ...session.facts.model import Facts, FileFact, UnmanagedChain
+from ...session.facts.paths import (
     FIREWALL_COEXIST_FILE,
     FIREWALL_RULES_FILE,
     FIREWALL_SCRIPT,

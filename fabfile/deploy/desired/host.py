@@ -11,17 +11,17 @@ from nexus_agents.protocol.peers import IMAGES_SCRIPT
 from nexus_agents.protocol.standby import BARRIER_PORT, LEASE_SCRIPT, STANDBY_PORT
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
-from ...artifacts.model import AgentProgram, Artifact, Program
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
-from ...facts.addresses import HostAddress
-from ...facts.cluster_format import CLUSTER_FORMAT
-from ...facts.identity import derive_node_id
-from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
-from ...facts.model import UnmanagedChain
-from ...facts.paths import (
+from ...session.artifacts.model import AgentProgram, Artifact, Program
+from ...session.facts.addresses import HostAddress
+from ...session.facts.cluster_format import CLUSTER_FORMAT
+from ...session.facts.identity import derive_node_id
+from ...session.facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
+from ...session.facts.model import UnmanagedChain
+from ...session.facts.paths import (
     BARRIER_SOCKET,
     CADDY_BINARY,
     CADDYFILE,
@@ -44,8 +44,8 @@ from ...facts.paths import (
     file_service_units,
     router_units,
 )
-from ...network.peers import Vantage, list_peers, render_peers
-from ...workspace.vault.credentials import snapshot_public_key
+from ...session.network.peers import Vantage, list_peers, render_peers
+from ...session.workspace.vault.credentials import snapshot_public_key
 from . import agents
 from .agents import alerts_manifest, records_manifest
 from .backups import BackupContext, backup_manifests

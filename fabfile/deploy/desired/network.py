@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
-from ...artifacts.model import AgentProgram
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.model.cluster import Host
 from ...config.model.network import MESH_PORT
-from ...facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
-from ...facts.paths import (
+from ...session.artifacts.model import AgentProgram
+from ...session.facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
+from ...session.facts.paths import (
     DNS_UNIT,
     INSTANCE_NETWORK_SCRIPT,
     MESH_KEY_FILE,

@@ -27,10 +27,10 @@ from ...config.services.certificate_limits import new_name_warnings
 from ...config.services.conflicts import find_conflicts, find_identity_conflict
 from ...config.services.keys.certificates import find_expiring_certificates, find_overlapping_certificates
 from ...config.services.private_names import check_private_names
-from ...delivery.model import rollback_warnings
-from ...delivery.release import Release
-from ...facts.model import Facts
-from ...postgres.plan import DatabaseChanges
+from ...session.facts.model import Facts
+from ...storage.postgres.plan import DatabaseChanges
+from ..delivery.model import rollback_warnings
+from ..delivery.release import Release
 from . import checks
 from .model import ApplicationPlan, Supply
 

@@ -6,14 +6,14 @@ import os
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from ...artifacts import binaries
-from ...artifacts.model import Artifact, Binaries, Program
-from ...artifacts.vulnerabilities import find_vulnerabilities
 from ...common.formatting import Reporter
 from ...config.model.cluster import Arch, BinarySource, Cluster, Host
-from ...facts.model import Facts
-from ...facts.paths import BACKUP_SERVER_UNIT, CADDY_BINARY, CONSUL_BINARY, backup_units
-from ...workspace.state import StateDirectory
+from ...session.artifacts import binaries
+from ...session.artifacts.model import Artifact, Binaries, Program
+from ...session.artifacts.vulnerabilities import find_vulnerabilities
+from ...session.facts.model import Facts
+from ...session.facts.paths import BACKUP_SERVER_UNIT, CADDY_BINARY, CONSUL_BINARY, backup_units
+from ...session.workspace.state import StateDirectory
 
 
 def resolve_binaries(

@@ -17,12 +17,12 @@ from ...common.errors import HostError, InputError, MultipleErrors, RefusedError
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Services
-from ...facts.addresses import HostAddress
-from ...facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
-from ...facts.manifest import Manifest
-from ...facts.model import Facts
-from ...facts.paths import CONSUL_CONFIG_DIRECTORY
-from ...network.peers import deployed_peers
+from ...session.facts.addresses import HostAddress
+from ...session.facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
+from ...session.facts.manifest import Manifest
+from ...session.facts.model import Facts
+from ...session.facts.paths import CONSUL_CONFIG_DIRECTORY
+from ...session.network.peers import deployed_peers
 
 _DATACENTER_PATTERN = re.compile(rb'^datacenter\s*=\s*"([\w-]+)"', re.MULTILINE)
 MIN_PYTHON_VERSION = (3, 10)

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from ...artifacts.model import parse_version
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
+from ...session.artifacts.model import parse_version
 
 _LAST_1X_MINOR = 22  # Consul 2.0 follows 1.22
 _MAX_MINOR_STEP = 2  # minor versions per upgrade

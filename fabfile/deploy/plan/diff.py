@@ -12,9 +12,6 @@ from dataclasses import dataclass, replace
 from enum import Enum
 
 from ...common.formatting import sanitize
-from ...facts.manifest import Account, File, Manifest, Unit
-from ...facts.model import Facts, FileFact, UnitFact
-from ...facts.paths import CADDY_BINARY, CONSUL_BINARY, FIREWALL_UNIT
 from ...health.drift import (
     coexist_rules_drift,
     edit_possibly_loaded_at_start,
@@ -22,6 +19,9 @@ from ...health.drift import (
     firewall_drift,
     units_needing_daemon_reload,
 )
+from ...session.facts.manifest import Account, File, Manifest, Unit
+from ...session.facts.model import Facts, FileFact, UnitFact
+from ...session.facts.paths import CADDY_BINARY, CONSUL_BINARY, FIREWALL_UNIT
 
 
 class ChangeKind(Enum):

@@ -11,7 +11,7 @@ from nexus_agents.protocol.routes import Route
 from ...common.errors import InputError
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Published
-from ...facts.addresses import HostAddress, public_addresses
+from ...session.facts.addresses import HostAddress, public_addresses
 
 
 def check_public_addresses(cluster: Cluster, selected: Iterable[Host], addresses: Mapping[str, HostAddress]) -> None:

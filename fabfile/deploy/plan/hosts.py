@@ -11,9 +11,9 @@ from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from ...config.model.cluster import ROLES, Cluster, Host
 from ...config.model.network import host_address
 from ...config.model.secrets import Secrets
-from ...facts.addresses import UNSPECIFIED, HostAddress, public_addresses
-from ...facts.model import Facts
-from ...facts.paths import IDENTITY_FILE
+from ...session.facts.addresses import UNSPECIFIED, HostAddress, public_addresses
+from ...session.facts.model import Facts
+from ...session.facts.paths import IDENTITY_FILE
 
 _MEMORY_TOLERANCE = 0.01  # of the total, which varies slightly between boots and kernel versions
 

@@ -12,7 +12,6 @@ from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.timing import TimingProfile
 
-from ...artifacts.model import Binaries
 from ...common.errors import HostError
 from ...config.model.application import ApplicationState, with_application
 from ...config.model.cluster import Cluster, Host
@@ -21,16 +20,17 @@ from ...config.model.overrides import Override, list_overrides
 from ...config.model.record import Ancestry
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
-from ...delivery.file_plan import ServiceFilesPlan
-from ...delivery.plan import DeliveryPlan
-from ...delivery.release import Release
-from ...facts.addresses import HostAddress
-from ...facts.managers import reachable_managers, running_managers, stopped_managers
-from ...facts.model import Facts
-from ...network.timing import Distance
-from ...postgres.plan import DatabaseChanges, DatabasePlan
-from ...volumes.risks import DataRisk
-from ...volumes.standby.plan import StandbyPlan
+from ...session.artifacts.model import Binaries
+from ...session.facts.addresses import HostAddress
+from ...session.facts.managers import reachable_managers, running_managers, stopped_managers
+from ...session.facts.model import Facts
+from ...session.network.timing import Distance
+from ...storage.postgres.plan import DatabaseChanges, DatabasePlan
+from ...storage.volumes.risks import DataRisk
+from ...storage.volumes.standby.plan import StandbyPlan
+from ..delivery.file_plan import ServiceFilesPlan
+from ..delivery.plan import DeliveryPlan
+from ..delivery.release import Release
 from .diff import HostPlan
 from .hosts import desired_hosts
 from .waves import managers_joining_first

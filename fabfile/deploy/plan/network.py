@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import cache
 
-from ...facts.identity import consul_address
-from ...facts.manifest import Manifest
-from ...facts.model import Facts
-from ...facts.paths import FIREWALL_PATHS, FIREWALL_UNIT, MESH_PEERS_FILE, MESH_UNIT, NETWORK_PATHS, NETWORK_UNIT
-from ...network.peers import parse_peers
+from ...session.facts.identity import consul_address
+from ...session.facts.manifest import Manifest
+from ...session.facts.model import Facts
+from ...session.facts.paths import FIREWALL_PATHS, FIREWALL_UNIT, MESH_PEERS_FILE, MESH_UNIT, NETWORK_PATHS, NETWORK_UNIT
+from ...session.network.peers import parse_peers
 from .diff import HostPlan, diff_host
 
 _PATHS = frozenset((*FIREWALL_PATHS, *NETWORK_PATHS))

@@ -10,30 +10,35 @@ from threading import Thread
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.versions import VERSION_PREFIXES, parse_service_versions
 
-from ...artifacts.binaries import load_pins
 from ...common.errors import HostError, LockLostError, MultipleErrors, RefusedError
 from ...common.formatting import Reporter
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Published
-from ...consul_client.acl_drift import detect_acl_drift
-from ...consul_client.api import live_members, member_addresses, query_first_server
-from ...consul_client.application_lock import ApplicationLock, application_lock
-from ...consul_client.kv import KvEntry, KvStore, values_by_key
-from ...consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
-from ...consul_client.published_services import PUBLISHED_PREFIXES, parse_published, read_key_trees, with_running_services
-from ...facts.identity import hosts_losing_role, read_identities
-from ...facts.managers import reachable_managers, running_managers
-from ...facts.model import Facts
-from ...facts.paths import CONSUL_BINARY
+from ...config.placement.capacity import Workload
 from ...health.dns import describe_adoptions
 from ...health.queries import fetch_consul_versions, fetch_services_health
-from ...placement.capacity import Workload
-from ...ssh.fleet import Fleet
-from ...ssh.remote import Remote
-from ...volumes.risks import STATE_PREFIXES
-from ...workspace.state import StateDirectory
-from ...workspace.vault.store import Vault
+from ...session.artifacts.binaries import load_pins
+from ...session.consul_client.acl_drift import detect_acl_drift
+from ...session.consul_client.api import live_members, member_addresses, query_first_server
+from ...session.consul_client.application_lock import ApplicationLock, application_lock
+from ...session.consul_client.kv import KvEntry, KvStore, values_by_key
+from ...session.consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
+from ...session.consul_client.published_services import (
+    PUBLISHED_PREFIXES,
+    parse_published,
+    read_key_trees,
+    with_running_services,
+)
+from ...session.facts.identity import hosts_losing_role, read_identities
+from ...session.facts.managers import reachable_managers, running_managers
+from ...session.facts.model import Facts
+from ...session.facts.paths import CONSUL_BINARY
+from ...session.ssh.fleet import Fleet
+from ...session.ssh.remote import Remote
+from ...session.workspace.state import StateDirectory
+from ...session.workspace.vault.store import Vault
+from ...storage.volumes.risks import STATE_PREFIXES
 from . import checks
 from .compatibility import check_consul_version_change
 from .dns import may_adopt, route_domains

@@ -11,8 +11,8 @@ from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
 from ...common.errors import InputError, ValidationError
 from ...config.model.application import with_application
 from ...config.model.service import Published, Service, Services
-from ...placement.capacity import Workload, added_shortages, check_reservations, describe_memory_owners, shortage_hint
-from ...placement.outages import Cause, describe_impacts, predict_outages, worsened_impacts
+from ...config.placement.capacity import Workload, added_shortages, check_reservations, describe_memory_owners, shortage_hint
+from ...config.placement.outages import Cause, describe_impacts, predict_outages, worsened_impacts
 from .hosts import desired_hosts
 from .model import ApplicationPlan, DeployPlan
 

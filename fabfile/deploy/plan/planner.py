@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from ...artifacts.model import AgentProgram, Binaries
 from ...config.model.backups import diff_policies, with_repositories
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published
-from ...facts import firewalls, identity, paths
-from ...facts.addresses import HostAddress
-from ...facts.managers import check_quorum_preserved, demotion_warnings, running_managers
-from ...facts.model import Facts
-from ...network import checks as network_checks
-from ...network.peers import vantage_of
-from ...network.timing import Distance, check_rollback_timing, choose_profile, deployed_profile
+from ...session.artifacts.model import AgentProgram, Binaries
+from ...session.facts import firewalls, identity, paths
+from ...session.facts.addresses import HostAddress
+from ...session.facts.managers import check_quorum_preserved, demotion_warnings, running_managers
+from ...session.facts.model import Facts
+from ...session.network import checks as network_checks
+from ...session.network.peers import vantage_of
+from ...session.network.timing import Distance, check_rollback_timing, choose_profile, deployed_profile
 from ..desired.agents import CURRENT_CADDY
 from ..desired.firewall import known_chains
 from ..desired.host import ClusterContext, desired_manifest

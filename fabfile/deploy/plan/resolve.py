@@ -9,17 +9,17 @@ import os
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from ...artifacts import agents, binaries
 from ...common.formatting import Reporter
 from ...config.model.cluster import Cluster, Host
 from ...config.model.network import host_address
-from ...consul_client.acl_policies import acl_digest, desired_acls
-from ...facts import identity
-from ...facts.addresses import resolve_addresses
-from ...facts.model import Facts
-from ...network.checks import check_managers_keep_subnets
-from ...workspace.state import StateDirectory
-from ...workspace.vault.store import Vault
+from ...session.artifacts import agents, binaries
+from ...session.consul_client.acl_policies import acl_digest, desired_acls
+from ...session.facts import identity
+from ...session.facts.addresses import resolve_addresses
+from ...session.facts.model import Facts
+from ...session.network.checks import check_managers_keep_subnets
+from ...session.workspace.state import StateDirectory
+from ...session.workspace.vault.store import Vault
 from .binaries import resolve_binaries
 from .model import ClusterPlan, Observation
 from .planner import ClusterInputs, check_cluster, plan_rollback

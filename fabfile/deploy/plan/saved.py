@@ -17,8 +17,8 @@ from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ...common.strict_json import JsonError, parse_json_object
 from ...config.model.secrets import Secrets, scoped_secret_name
-from ...facts.manifest import Manifest
-from ...facts.paths import MESH_PEERS_FILE
+from ...session.facts.manifest import Manifest
+from ...session.facts.paths import MESH_PEERS_FILE
 from .diff import HostPlan, UnitAction
 
 PLAN_FORMAT = 1

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePosixPath
 
 from ...common.formatting import join_truncated, pluralize
-from ...facts.model import Facts
-from ...facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
 from ...health.drift import firewall_drift
+from ...session.facts.model import Facts
+from ...session.facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
 from .diff import ChangeKind, FileChange, HostPlan, UnitAction
 from .model import ClusterPlan
 

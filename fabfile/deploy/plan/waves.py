@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from ...config.model.cluster import Cluster
-from ...facts.managers import demoted_managers, running_managers, stopped_managers
-from ...facts.model import Facts
+from ...session.facts.managers import demoted_managers, running_managers, stopped_managers
+from ...session.facts.model import Facts
 from .diff import HostPlan
 
 _WORKER_BATCH_FRACTION = 0.34  # fraction of the workers that may change at the same time; at least one worker

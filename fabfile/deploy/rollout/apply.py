@@ -19,10 +19,10 @@ from ...common.errors import ApplyError, HostError, NexusError
 from ...common.polling import Attempts
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Cluster
-from ...ssh.errors import command_error
-from ...ssh.execute import CommandLimits
-from ...ssh.queries import UNIT_START_TIMEOUT
-from ...ssh.remote import Remote
+from ...session.ssh.errors import command_error
+from ...session.ssh.execute import CommandLimits
+from ...session.ssh.queries import UNIT_START_TIMEOUT
+from ...session.ssh.remote import Remote
 from ..plan.diff import HostPlan, UnitAction, render_actions
 
 # The longest step without output is the restart of a unit.

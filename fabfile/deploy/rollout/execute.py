@@ -19,21 +19,20 @@ from ...common.errors import ApplyError, HostError, MultipleErrors, parsing_host
 from ...common.formatting import pluralize
 from ...common.polling import Attempts
 from ...config.model.cluster import Host
-from ...consul_client import acl_sync, lock, snapshots
-from ...consul_client.acl_policies import acl_digest, desired_acls
-from ...consul_client.api import Consul, query_first_server
-from ...consul_client.catalog import complete_node_entries
-from ...consul_client.published_services import publish_hosts, read_published_hosts
-from ...delivery.progress import ProgressListener
-from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
-from ...facts.managers import demoted_managers
-from ...facts.model import Facts
 from ...health.dns_wait import wait_until_withdrawn
 from ...health.model import agent_failures
 from ...health.primary import find_primary
 from ...health.wait import poll_services
-from ...network.links import require_links
-from ...network.timing import (
+from ...session.consul_client import acl_sync, lock, snapshots
+from ...session.consul_client.acl_policies import acl_digest, desired_acls
+from ...session.consul_client.api import Consul, query_first_server
+from ...session.consul_client.catalog import complete_node_entries
+from ...session.consul_client.published_services import publish_hosts, read_published_hosts
+from ...session.facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
+from ...session.facts.managers import demoted_managers
+from ...session.facts.model import Facts
+from ...session.network.links import require_links
+from ...session.network.timing import (
     Distance,
     beyond,
     check_distances,
@@ -43,11 +42,12 @@ from ...network.timing import (
     describe_profile,
     distances_of,
 )
-from ...ssh.errors import checked
-from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
-from ...ssh.remote import Remote
-from ...state.operations import ClusterVault, push_history
-from ...workspace.state import StateDirectory
+from ...session.ssh.errors import checked
+from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
+from ...session.ssh.remote import Remote
+from ...session.state.operations import ClusterVault, push_history
+from ...session.workspace.state import StateDirectory
+from ..delivery.progress import ProgressListener
 from ..plan.binaries import record_caddy_version, record_versions
 from ..plan.checks import check_primary
 from ..plan.diff import HostPlan, UnitAction, describe_host_plan, diff_host, summarize_host_plan

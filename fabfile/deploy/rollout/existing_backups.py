@@ -13,21 +13,25 @@ from nexus_agents.protocol.backups import CONSUL, FailureReason
 from nexus_agents.protocol.ownership import OwnershipState
 from nexus_agents.protocol.volumes import members_by_host
 
-from ...backups.host_runs import HostRunError
-from ...backups.repositories import RepositoryContents, read_repositories
 from ...common.errors import HostError, RefusedError
 from ...common.formatting import format_second
 from ...common.refusals import Refusal
 from ...config.model.secrets import Secrets
 from ...config.model.service import VOLUMES_DIRECTORY
-from ...consul_client.kv import KvStore
-from ...consul_client.ownership import read_ownership, write_ownership
-from ...consul_client.published_backups import read_backup_policies
-from ...consul_client.published_services import fetch_published_services, read_deployed_services, read_published_hosts
-from ...ssh.remote import Remote
-from ...volumes.model import AWAITING_RESTORE
-from ...volumes.store import PlacementStore, record_discovered_volumes
-from ...workspace.vault.backups import keyring
+from ...session.consul_client.kv import KvStore
+from ...session.consul_client.ownership import read_ownership, write_ownership
+from ...session.consul_client.published_backups import read_backup_policies
+from ...session.consul_client.published_services import (
+    fetch_published_services,
+    read_deployed_services,
+    read_published_hosts,
+)
+from ...session.ssh.remote import Remote
+from ...session.workspace.vault.backups import keyring
+from ...storage.backups.host_runs import HostRunError
+from ...storage.backups.repositories import RepositoryContents, read_repositories
+from ...storage.volumes.model import AWAITING_RESTORE
+from ...storage.volumes.store import PlacementStore, record_discovered_volumes
 
 _RUNBOOK = "docs/runbook/whole-cluster-lost.md"
 _START_OVER = "to continue without a snapshot: inv snapshot.restore none"

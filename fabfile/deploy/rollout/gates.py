@@ -9,13 +9,13 @@ from contextlib import suppress
 from ...common.errors import ApplyError, HostError, MultipleErrors, NexusError, parsing_host_data
 from ...common.polling import Attempts
 from ...config.model.cluster import Cluster, Host
-from ...consul_client.acl_policies import clients_without_acls
-from ...consul_client.api import Consul, ConsulApiError, member_liveness
-from ...consul_client.quorum import Quorum, parse_quorum
-from ...delivery.progress import ProgressListener
-from ...facts.paths import DNS_UNIT, ROUTER_UNIT
-from ...ssh.fleet import Fleet, for_each_host
-from ...ssh.remote import Remote
+from ...session.consul_client.acl_policies import clients_without_acls
+from ...session.consul_client.api import Consul, ConsulApiError, member_liveness
+from ...session.consul_client.quorum import Quorum, parse_quorum
+from ...session.facts.paths import DNS_UNIT, ROUTER_UNIT
+from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.remote import Remote
+from ..delivery.progress import ProgressListener
 from ..plan.diff import UnitAction
 from ..plan.model import ClusterPlan
 from ..plan.waves import Wave

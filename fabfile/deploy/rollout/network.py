@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from ...consul_client import lock
-from ...delivery.progress import ProgressListener
-from ...network.timing import Distance
-from ...ssh.fleet import Fleet
+from ...session.consul_client import lock
+from ...session.network.timing import Distance
+from ...session.ssh.fleet import Fleet
+from ..delivery.progress import ProgressListener
 from ..plan.model import ClusterPlan
 from ..plan.network import network_only_plan
 from .execute import apply_on_hosts, hosts_to_lock, require_new_links

@@ -15,10 +15,10 @@ from nexus_agents.protocol.routes import RouteTable
 from ...common.errors import MultipleErrors, RefusedError
 from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
-from ...consul_client.kv import KvStore, values_by_key
-from ...consul_client.stored_state import HostDiskState, find_orphaned_workers, initial_epoch
-from ...ssh.fleet import for_each_host
-from ...ssh.remote import Remote
+from ...session.consul_client.kv import KvStore, values_by_key
+from ...session.consul_client.stored_state import HostDiskState, find_orphaned_workers, initial_epoch
+from ...session.ssh.fleet import for_each_host
+from ...session.ssh.remote import Remote
 
 SERVICES_UNKNOWN = "the managers are new and have no record of the services"  # the restore benchmark expects this error
 

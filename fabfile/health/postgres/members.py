@@ -10,9 +10,9 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.concurrency import collect_within
 from ...config.model.postgres import MEMBER_STATUS
-from ...ssh.errors import checked
-from ...ssh.execute import CommandLimits
-from ...ssh.fleet import Fleet
+from ...session.ssh.errors import checked
+from ...session.ssh.execute import CommandLimits
+from ...session.ssh.fleet import Fleet
 from .model import Member, MemberStatus
 
 STATUS_TIMEOUT = 8.0  # seconds, including the SSH login

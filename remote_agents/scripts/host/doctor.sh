@@ -5,7 +5,7 @@
 #        ROOT is "" on a real host. UNITS is a comma-separated list of the units whose last state change to report.
 #        `full` adds the expensive checks, which need not run every few seconds.
 # Prints `key value` lines (the time first), the line `contents`, and a tar archive of Caddy's certificates without their keys.
-# fabfile/facts/diagnostics.py parses the output.
+# fabfile/session/facts/diagnostics.py parses the output.
 set -eu
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin

@@ -5,7 +5,7 @@
 #        update.sh ROOT refresh     update the package lists, then report
 #        update.sh ROOT start       start the upgrade in a unit that outlives the connection; the script must be at $RUN
 #        update.sh ROOT upgrade     internal: run by that unit
-# ROOT is "" on a real host. `inspect` and `refresh` print these lines, which fabfile/hosts/maintenance/model.py parses:
+# ROOT is "" on a real host. `inspect` and `refresh` print these lines, which fabfile/operations/hosts/maintenance/model.py parses:
 #   other NAME          the system has no apt; nothing else is printed
 #   warning TEXT        some package lists could not be fetched
 #   lists SECONDS       the Unix time at which the lists were fetched, or 0 for never

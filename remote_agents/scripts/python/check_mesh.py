@@ -1,7 +1,7 @@
 """Test this host's links to its mesh peers.
 
 Sent on stdin, followed by a line `main("nexus-wg", ["10.77.2.1", …], 40.0, 0.03)`. Prints a JSON list with
-`[STATE, ENDPOINT, SECONDS]` for each peer; see `fabfile.network.links`. Nothing is written to the host.
+`[STATE, ENDPOINT, SECONDS]` for each peer; see `fabfile.session.network.links`. Nothing is written to the host.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ read_secrets() {
   done
 }
 
-# `is_from_registry TAG ID`: like the function in fabfile/artifacts/docker.py. A pull by digest cannot replace the image.
+# `is_from_registry TAG ID`: like the function in fabfile/session/artifacts/docker.py. A pull by digest cannot replace the image.
 is_from_registry() {
   case $(docker image inspect --format '{{range .RepoDigests}}{{.}} {{end}}' "$1") in
     *"@$2"*) docker pull --quiet "$1@$2" >/dev/null 2>&1 ;;

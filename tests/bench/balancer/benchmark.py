@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.binaries import load_pins
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
 from fabfile.lab import engine
 from fabfile.lab.compose import container_name
 from fabfile.lab.nodes import STATE_DIRECTORY
+from fabfile.session.artifacts.binaries import load_pins
 from tests.bench.balancer import bare_caddy, loopback, services
 from tests.bench.balancer.http_load import HttpSample, parse_wrk
 from tests.bench.balancer.load_generators import Generator, find_wrk, python_generator, run_under_load, wrk

@@ -17,12 +17,12 @@ from typing import Any
 
 import pytest
 
-from fabfile.artifacts.binaries import load_pins
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import BinarySource, Cluster
 from fabfile.deploy.wait import WATCH_PERIOD
 from fabfile.lab.compose import SPARE
+from fabfile.session.artifacts.binaries import load_pins
 from tests.bench.change import django_site, peers, report
 from tests.bench.change.report import NEIGHBORS, NOMAD, WATCHING_NOMAD, NeighborResult, Run, SiteResult
 from tests.bench.harness import machine, tools

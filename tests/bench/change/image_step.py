@@ -16,11 +16,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from fabfile.artifacts import docker
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import ROLES, Cluster
 from fabfile.lab.compose import container_name
+from fabfile.session.artifacts import docker
 from tests.bench.change import django_site, report
 from tests.bench.change.benchmark import wait_until_serving
 from tests.bench.change.report import FIRST_DEPLOY, IMAGE_NOTES, ImageRun, Run

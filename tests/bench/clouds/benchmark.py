@@ -9,10 +9,10 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 
 from fabfile.common.errors import HostError, NexusError
-from fabfile.console.inputs import load_inventory
-from fabfile.consul_client.api import Consul, member_liveness
 from fabfile.health.primary import promote_manager
 from fabfile.health.queries import fetch_consul_status, manager_remotes
+from fabfile.session.console.inputs import load_inventory
+from fabfile.session.consul_client.api import Consul, member_liveness
 from tests.bench.change import django_site
 from tests.bench.clouds import report
 from tests.bench.clouds.client import DnsCache, DnsClient, resolve

@@ -9,15 +9,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from fabfile.artifacts.model import Artifact
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.cluster_flow import prepare_cluster
 from fabfile.deploy.plan.observe import observe_cluster
-from fabfile.facts.addresses import HostAddress
-from fabfile.facts.manifest import Directory, File, Manifest
-from fabfile.facts.paths import CONSUL_CONFIG_FILE
-from fabfile.ssh.fleet import Fleet
+from fabfile.session.artifacts.model import Artifact
+from fabfile.session.facts.addresses import HostAddress
+from fabfile.session.facts.manifest import Directory, File, Manifest
+from fabfile.session.facts.paths import CONSUL_CONFIG_FILE
+from fabfile.session.ssh.fleet import Fleet
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.targets import Entry, HostFiles
 

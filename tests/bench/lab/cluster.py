@@ -11,7 +11,6 @@ from collections.abc import Mapping, Sequence
 from fabfile.common.errors import HostError, NexusError, RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
-from fabfile.consul_client.api import Consul, ConsulApiError
 from fabfile.health.history import ELECTED, PrimaryAction, from_first_election, parse_actions
 from fabfile.health.model import evaluate_health
 from fabfile.health.primary import fetch_events
@@ -20,8 +19,9 @@ from fabfile.lab import demo_services, engine
 from fabfile.lab.compose import NODES, SPARE
 from fabfile.lab.nodes import STATE_DIRECTORY
 from fabfile.lab.power import LabPowerSwitch
-from fabfile.ssh.fleet import Fleet, for_each_host
-from fabfile.ssh.remote import Remote
+from fabfile.session.consul_client.api import Consul, ConsulApiError
+from fabfile.session.ssh.fleet import Fleet, for_each_host
+from fabfile.session.ssh.remote import Remote
 from tests.bench.harness.targets import lab_targets
 from tests.bench.harness.tools import WORK
 from tests.bench.lab.watcher import ClusterWatcher

@@ -9,7 +9,7 @@ from pathlib import Path
 import yaml
 
 from fabfile.config.model.cluster import Cluster
-from fabfile.workspace.services_file import SERVICES_FILE
+from fabfile.session.workspace.services_file import SERVICES_FILE
 from tests.bench.harness import tools
 from tests.bench.harness.measure import run
 from tests.bench.harness.stats import Sample

@@ -16,11 +16,11 @@ from typing import Any
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster
-from fabfile.consul_client.api import Consul, member_liveness
-from fabfile.consul_client.kv import KvStore
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import KV_PREFIXES, parse_services_health
-from fabfile.ssh.remote import Remote
+from fabfile.session.consul_client.api import Consul, member_liveness
+from fabfile.session.consul_client.kv import KvStore
+from fabfile.session.ssh.remote import Remote
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import from_data

@@ -9,7 +9,7 @@ from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.cli.help.describe import COMMON_EXIT_CODES, GLOBAL_OPTIONS, CommandHelp, Parameter, describe_commands
 from fabfile.cli.help.topics import DRILL_EXIT_CODES, TOPICS
 from fabfile.cli.namespace import namespace
-from fabfile.console.attach import DETACHED_EXIT_CODE
+from fabfile.session.console.attach import DETACHED_EXIT_CODE
 from tests.commands.reference.markup import bullets, code, link, page, paragraph, prose, sentence, table
 
 _SOURCE = "fabfile/cli/help/"

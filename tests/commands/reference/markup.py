@@ -6,7 +6,7 @@ import re
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
-from fabfile.console.output import substitute_program_name
+from fabfile.session.console.output import substitute_program_name
 
 _WIDTH = 120
 _CODE_OR_LINK = r"`[^`]*`|\[[^][]*\]\([^)]*\)"

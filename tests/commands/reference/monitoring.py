@@ -7,8 +7,8 @@ from itertools import groupby
 
 from fabfile.config.inventory.alerts import RULE_NAMES
 from fabfile.config.reference import inventory_rows
-from fabfile.doctor.diagnose import ALL_CHECKS
 from fabfile.health.problems import SEVERITY_DESCRIPTIONS
+from fabfile.observe.doctor.diagnose import ALL_CHECKS
 from nexus_agents.alerts.rules import DISK_CRITICAL_PERCENT
 from nexus_agents.metrics.openmetrics import FAMILIES, SUFFIXES
 from tests.commands.reference.markup import bullets, code, facts, page, paragraph, sentence, table
@@ -89,7 +89,7 @@ def _alerts() -> Iterator[str]:
 
 
 def doctor_page() -> str:
-    return page("Doctor checks", "fabfile/health/problems.py and fabfile/doctor/checks/", _checks())
+    return page("Doctor checks", "fabfile/health/problems.py and fabfile/observe/doctor/checks/", _checks())
 
 
 def _checks() -> Iterator[str]:

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.artifacts.binaries import cache_dir
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
+from fabfile.session.artifacts.binaries import cache_dir
 from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts, services

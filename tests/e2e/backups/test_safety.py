@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 
-from fabfile.facts.paths import BACKUP_TOKEN_FILE, RESTIC_BINARY
+from fabfile.session.facts.paths import BACKUP_TOKEN_FILE, RESTIC_BINARY
 from nexus_agents.protocol.backups import ADMIN_PORT, APPEND_PORT, KEY_SERVICE_PORT, Credentials, key_service_token
 from nexus_agents.protocol.codec import decode
 from tests.e2e.support.attackers import WORKER_ROOT, Actor, read_files

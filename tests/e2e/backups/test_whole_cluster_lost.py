@@ -15,9 +15,9 @@ from typing import Any
 
 from pyrage import x25519
 
-from fabfile.artifacts.binaries import cache_dir
 from fabfile.lab import compose
 from fabfile.lab.power import find_power_switch
+from fabfile.session.artifacts.binaries import cache_dir
 from nexus_agents.protocol import keys
 from tests.e2e.support import forked_inv
 from tests.e2e.support.backups import (

@@ -9,8 +9,8 @@ from collections.abc import Callable
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget
-from fabfile.state.model import STATE_FILE
-from fabfile.workspace.vault import pki
+from fabfile.session.state.model import STATE_FILE
+from fabfile.session.workspace.vault import pki
 from tests.e2e.balancer.test_keep_alive import KeepAliveClients
 from tests.e2e.support.instances import instance, instances
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, service_hosts

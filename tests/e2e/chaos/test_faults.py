@@ -15,9 +15,9 @@ from fabfile.chaos.faults import catalog, targets
 from fabfile.chaos.faults.targets import Target
 from fabfile.chaos.runner.drivers import AutoRevertDriver, FaultUnsupportedError
 from fabfile.common.errors import NexusError
-from fabfile.facts.addresses import HostAddress
-from fabfile.ssh.fleet import Fleet
-from fabfile.workspace.hosts_file import load_hosts_file
+from fabfile.session.facts.addresses import HostAddress
+from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.workspace.hosts_file import load_hosts_file
 from tests.e2e.support.instances import instances, run_in_network
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts
 from tests.e2e.support.security_checks import ADDRESS, MESH_ADDRESS

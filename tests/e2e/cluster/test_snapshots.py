@@ -9,8 +9,8 @@ from pathlib import Path
 
 from pyrage import decrypt, x25519
 
-from fabfile.consul_client.snapshot_format import parse_snapshot
-from fabfile.state.model import STATE_FILE
+from fabfile.session.consul_client.snapshot_format import parse_snapshot
+from fabfile.session.state.model import STATE_FILE
 from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import processes
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe

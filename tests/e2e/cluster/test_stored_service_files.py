@@ -7,7 +7,7 @@ import ssl
 from pathlib import Path
 
 from fabfile.lab import compose
-from fabfile.workspace.vault import pki
+from fabfile.session.workspace.vault import pki
 from tests.e2e.support.backups import write_project
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.workloads import set_secret

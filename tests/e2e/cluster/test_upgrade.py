@@ -13,7 +13,7 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator
 from fabfile.lab.compose import container_name
-from fabfile.workspace.state import StateDirectory
+from fabfile.session.workspace.state import StateDirectory
 from tests.e2e.support.cluster_state import HELLO
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from fabfile.workspace.vault import pki
+from fabfile.session.workspace.vault import pki
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.built_images import create_context
 from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines

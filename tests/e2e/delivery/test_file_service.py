@@ -7,9 +7,9 @@ import shlex
 import pytest
 import yaml
 
-from fabfile.facts.paths import FILES_PATHS, FILES_SOCKET, FILES_TOKEN_FILE
 from fabfile.lab import compose
-from fabfile.workspace.vault import pki
+from fabfile.session.facts.paths import FILES_PATHS, FILES_SOCKET, FILES_TOKEN_FILE
+from fabfile.session.workspace.vault import pki
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.delivery import FILE_PORT
 from nexus_agents.protocol.service_files import CERTIFICATES_DIR, FILE_SERVICE_PATH, SERVICES_DIR, file_service_token

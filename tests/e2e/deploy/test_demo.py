@@ -10,8 +10,8 @@ from rich.text import Text
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from fabfile.lab.demo_services import DEMO_SECRET_NAME
-from fabfile.workspace.hosts_file import load_hosts_file
-from fabfile.workspace.vault.service_secrets import load_service_secrets
+from fabfile.session.workspace.hosts_file import load_hosts_file
+from fabfile.session.workspace.vault.service_secrets import load_service_secrets
 from tests.e2e.support.instances import instance
 from tests.e2e.support.lab import ROOT, Lab, eventually, service_hosts
 from tests.support.terminal_recording import run_in_terminal

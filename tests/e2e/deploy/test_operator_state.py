@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from fabfile.state.model import STATE_FILE
-from fabfile.workspace.hosts_file import load_hosts_file
+from fabfile.session.state.model import STATE_FILE
+from fabfile.session.workspace.hosts_file import load_hosts_file
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 from tests.e2e.support.security_checks import assert_no_secrets_on_disk, deployed_files
 

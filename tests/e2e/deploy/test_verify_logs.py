@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from fabfile.workspace.state import StateDirectory
+from fabfile.session.workspace.state import StateDirectory
 from tests.e2e.support.lab import UNWRAPPED, Lab, eventually
 
 # Writes a line to a unit's journal by joining the unit's cgroup.

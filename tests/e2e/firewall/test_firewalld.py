@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fabfile.facts.firewalls import firewalld_commands
+from fabfile.session.facts.firewalls import firewalld_commands
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import Lab, eventually, service_host, service_lines

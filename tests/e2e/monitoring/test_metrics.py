@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from fabfile.workspace.state import StateDirectory
+from fabfile.session.workspace.state import StateDirectory
 from nexus_agents.protocol import keys
 from tests.e2e.support.lab import HOSTS, Lab, eventually
 

@@ -8,8 +8,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from fabfile.backups.backup_file import checksum_trailer
-from fabfile.volumes.model import AWAITING_RESTORE, Placement
+from fabfile.storage.backups.backup_file import checksum_trailer
+from fabfile.storage.volumes.model import AWAITING_RESTORE, Placement
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import SnapshotKind
 from nexus_agents.protocol.codec import encode

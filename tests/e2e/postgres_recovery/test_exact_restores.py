@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from fabfile.config.model.postgres import SERVER
-from fabfile.facts.paths import AGENT_ZIPAPP
+from fabfile.session.facts.paths import AGENT_ZIPAPP
 from tests.e2e.postgres_backups.test_backups import report
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer

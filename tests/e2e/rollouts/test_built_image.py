@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts import docker
-from fabfile.artifacts.image_export import export_image
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
-from fabfile.delivery.model import parse_local_image
+from fabfile.deploy.delivery.model import parse_local_image
+from fabfile.session.artifacts import docker
+from fabfile.session.artifacts.image_export import export_image
 from tests.e2e.support.built_images import create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import instances

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.facts.paths import AGENT_ZIPAPP
 from fabfile.lab import demo_services
+from fabfile.session.facts.paths import AGENT_ZIPAPP
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.lab import Lab, eventually, service_host, services
 from tests.e2e.support.workloads import set_services

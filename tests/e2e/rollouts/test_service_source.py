@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.binaries import cache_dir
+from fabfile.session.artifacts.binaries import cache_dir
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import http_get, instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.lab import demo_services
-from fabfile.state.model import STATE_FILE
+from fabfile.session.state.model import STATE_FILE
 from tests.e2e.support.backups import set_secret
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.instances import http_get, instance, instances

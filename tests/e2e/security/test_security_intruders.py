@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.workspace.vault.pki import create_authority, issue_certificate
+from fabfile.session.workspace.vault.pki import create_authority, issue_certificate
 from nexus_agents.protocol import keys
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually
 from tests.e2e.support.security_checks import (

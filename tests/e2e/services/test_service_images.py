@@ -6,10 +6,10 @@ import base64
 import json
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
-from fabfile.console.inputs import load_inventory
-from fabfile.delivery.registry_images import query_registry
+from fabfile.deploy.delivery.registry_images import query_registry
 from fabfile.lab import demo_services
-from fabfile.ssh.fleet import Fleet
+from fabfile.session.console.inputs import load_inventory
+from fabfile.session.ssh.fleet import Fleet
 from tests.e2e.support.built_images import DOCKERFILE, create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import instance

@@ -13,8 +13,8 @@ import pytest
 from fabfile.config.model.cluster import Cluster
 from fabfile.lab import nodes
 from fabfile.lab.keys import key_file
-from fabfile.ssh.fleet import Fleet
-from fabfile.workspace.hosts_file import load_hosts_file
+from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.workspace.hosts_file import load_hosts_file
 from tests.e2e.support.lab import Lab, eventually
 
 KEY = str(key_file(nodes.STATE_DIRECTORY))

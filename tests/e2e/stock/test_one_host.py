@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.binaries import load_pins
+from fabfile.session.artifacts.binaries import load_pins
 from tests.e2e.support.lab import eventually
 from tests.e2e.support.postgres import CLIENT, DB, lab_docker
 from tests.e2e.support.postgres_image import provide_substitute

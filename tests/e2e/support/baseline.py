@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.binaries import load_pins
 from fabfile.lab import compose, demo_services, nodes
 from fabfile.lab.keys import key_file, known_hosts_file
+from fabfile.session.artifacts.binaries import load_pins
 from tests.e2e.support.lab import RELEASES, ROOT, Lab, plain_services
 from tests.support.caddy.binaries import caddy_binary
 

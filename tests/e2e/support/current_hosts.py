@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fabfile.artifacts.debian import mirror_sites
 from fabfile.lab import apt, compose, engine, keys, node_image, nodes, os_releases
 from fabfile.lab.engine import Engine
+from fabfile.session.artifacts.debian import mirror_sites
 from tests.e2e.support.base_images import image_exists, recipe_tag
 from tests.e2e.support.baseline import log
 from tests.e2e.support.lab import ROOT, Lab

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from rich.text import Text
 
-from fabfile.artifacts.binaries import cache_dir
 from fabfile.lab import compose, engine, nodes
 from fabfile.lab.keys import key_file
+from fabfile.session.artifacts.binaries import cache_dir
 from tests.e2e.support import base_images, database_image
 from tests.e2e.support.lab import ROOT, Lab
 from tests.support.terminal_recording import run_in_terminal

@@ -7,7 +7,7 @@ import json
 import os
 import shlex
 
-from fabfile.facts.paths import AGENT_ZIPAPP
+from fabfile.session.facts.paths import AGENT_ZIPAPP
 from nexus_agents.common.packet_mark import PERMIT_MARK
 from nexus_agents.delivery.store import ROOT, version_path
 from nexus_agents.protocol.codec import decode, encode

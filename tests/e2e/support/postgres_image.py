@@ -11,11 +11,11 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from fabfile.artifacts.debian import mirror_sites
 from fabfile.lab import apt, compose, node_image, os_releases
 from fabfile.lab.engine import Engine
 from fabfile.lab.node_image import bootstrap_image
 from fabfile.lab.nodes import STATE_DIRECTORY
+from fabfile.session.artifacts.debian import mirror_sites
 from tests.e2e.support.base_images import image_exists, recipe_tag
 from tests.e2e.support.baseline import log
 from tests.e2e.support.database_image import EXCLUDED_PATHS, NO_DEFAULT_CLUSTER_HOOKS, load_on_node

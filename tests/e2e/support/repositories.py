@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from fabfile.artifacts.binaries import cache_dir
 from fabfile.lab import nodes
 from fabfile.lab.keys import key_file, known_hosts_file
+from fabfile.session.artifacts.binaries import cache_dir
 from tests.e2e.support import forked_inv
 from tests.e2e.support.lab import run_toolkit
 

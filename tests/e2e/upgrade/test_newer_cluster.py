@@ -6,8 +6,8 @@ import shutil
 from pathlib import Path
 
 from fabfile.common.version import VERSION
-from fabfile.facts.paths import AGENT_ZIPAPP
 from fabfile.health.agent_releases import CURRENT_RELEASE
+from fabfile.session.facts.paths import AGENT_ZIPAPP
 from tests.e2e.support.backups import write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import fingerprint

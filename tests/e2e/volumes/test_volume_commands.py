@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.consul_client.application_lock import SESSION_TTL
+from fabfile.session.consul_client.application_lock import SESSION_TTL
 from tests.e2e.support.lab import Lab, eventually, remove_volumes, service_host, service_hosts
 from tests.e2e.support.volumes import NAME, VOLUME_DIR, fill, other_worker, tree, volume_host, volumes
 

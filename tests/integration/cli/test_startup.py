@@ -29,7 +29,9 @@ def state_after(*arguments: str) -> Any:
 
 
 def test_the_overview_loads_no_command() -> None:
-    assert not {"consul", "paramiko", "jinja2", "tests", "fabfile.console.command"} & {*state_after("--help")["modules"]}
+    assert not {"consul", "paramiko", "jinja2", "tests", "fabfile.session.console.command"} & {
+        *state_after("--help")["modules"]
+    }
 
 
 def test_only_the_named_command_is_loaded() -> None:

@@ -137,7 +137,7 @@ except KeyboardInterrupt:
 """
 RUNNER = """
 import pathlib, signal, sys
-from fabfile.console.signals import raise_on_termination
+from fabfile.session.console.signals import raise_on_termination
 from tests.commands import testing
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -10,12 +10,12 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from fabfile.artifacts import agents
 from fabfile.common.refusals import Refusal
 from fabfile.common.version import PREVIOUS_RELEASE, VERSION
 from fabfile.config.model.cluster import Host
 from fabfile.deploy.agent_versions import refuse_outdated, require_supported_cluster
-from fabfile.facts.paths import AGENT_ZIPAPP
+from fabfile.session.artifacts import agents
+from fabfile.session.facts.paths import AGENT_ZIPAPP
 from tests.support.refusals import refused
 
 PREVIOUS = "{}.{}.0".format(*PREVIOUS_RELEASE)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import NexusError
-from fabfile.delivery.build_sources import _run_build
+from fabfile.deploy.delivery.build_sources import _run_build
 
 
 def test_build_output_is_shown_only_after_a_failure(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:

@@ -13,15 +13,15 @@ from fabfile.common.errors import InputError, LockLostError, OutdatedPlanError
 from fabfile.config.model.application import ApplicationState, desired_application
 from fabfile.config.model.record import ApplicationRecord, Commit
 from fabfile.config.model.service import Published, Services, desired_routes
-from fabfile.consul_client.application_lock import application_lock, destroy_session
-from fabfile.consul_client.kv import KvStore
-from fabfile.consul_client.published_backups import publish_repositories
-from fabfile.consul_client.published_services import fetch_published_services
-from fabfile.delivery.release import Release
 from fabfile.deploy.application_flow import _record_commit
+from fabfile.deploy.delivery.release import Release
 from fabfile.deploy.plan.model import ApplicationPlan
 from fabfile.deploy.plan.observe import read_under_lock
 from fabfile.deploy.publish import ApplicationChange, fetch_application, publish_application, with_served_routes
+from fabfile.session.consul_client.application_lock import application_lock, destroy_session
+from fabfile.session.consul_client.kv import KvStore
+from fabfile.session.consul_client.published_backups import publish_repositories
+from fabfile.session.consul_client.published_services import fetch_published_services
 from nexus_agents.protocol import keys
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.lock_client import managers

@@ -14,16 +14,16 @@ from typing import Any
 import pytest
 
 from fabfile.common.errors import HostError
-from fabfile.consul_client.kv import KvEntry
-from fabfile.facts.addresses import HostAddress
-from fabfile.facts.model import UnmanagedFirewall
 from fabfile.health import verify
 from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.network import NetworkHealth
 from fabfile.health.reachability import Endpoint, probe_endpoints
 from fabfile.health.services import ServicesHealth
-from fabfile.ssh.execute import CommandResult
-from fabfile.workspace.state import StateDirectory
+from fabfile.session.consul_client.kv import KvEntry
+from fabfile.session.facts.addresses import HostAddress
+from fabfile.session.facts.model import UnmanagedFirewall
+from fabfile.session.ssh.execute import CommandResult
+from fabfile.session.workspace.state import StateDirectory
 from nexus_agents.protocol import network
 from remote_agents.scripts.python import check_ports
 from tests.support.hosts.loopback_sshd import Sshd, make_remote, sshd

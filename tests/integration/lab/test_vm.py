@@ -12,8 +12,8 @@ import pytest
 
 from fabfile.common.errors import NexusError
 from fabfile.common.refusals import Refusal
-from fabfile.console.inputs import load_inventory
 from fabfile.lab import apt, vm, vm_image
+from fabfile.session.console.inputs import load_inventory
 from tests.support.refusals import refused
 
 DEBIAN = {"ID": "debian", "VERSION_CODENAME": "bookworm"}

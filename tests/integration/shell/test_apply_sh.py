@@ -17,7 +17,7 @@ import pytest
 
 from fabfile.common.scripts import load_shell_script
 from fabfile.deploy.plan.diff import HostPlan, diff_host
-from fabfile.facts.manifest import Directory, Manifest, Unit
+from fabfile.session.facts.manifest import Directory, Manifest, Unit
 from tests.support.hosts.fake_programs import PATH, script_with_fakes
 from tests.support.hosts.script_host import (
     GROUP,

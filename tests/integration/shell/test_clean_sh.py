@@ -16,9 +16,9 @@ import pytest
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.common.scripts import load_shell_script
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.facts.manifest import Account, Directory, Manifest, Unit
-from fabfile.facts.paths import MESH_UNIT, NETWORK_UNIT, SYSTEMD_DIRECTORY
-from fabfile.hosts.clean import fallback_manifest, parse_footprint
+from fabfile.operations.hosts.clean import fallback_manifest, parse_footprint
+from fabfile.session.facts.manifest import Account, Directory, Manifest, Unit
+from fabfile.session.facts.paths import MESH_UNIT, NETWORK_UNIT, SYSTEMD_DIRECTORY
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.script_host import (
     GROUP,

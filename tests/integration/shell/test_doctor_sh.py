@@ -11,7 +11,7 @@ from threading import Thread
 
 import pytest
 
-from fabfile.facts.diagnostics import HostDiagnostics, parse_host_diagnostics
+from fabfile.session.facts.diagnostics import HostDiagnostics, parse_host_diagnostics
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.script_host import SHELLS, make_root, tree
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from fabfile.artifacts.agents import build_agents
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Service, Services, desired_routes, desired_services
-from fabfile.facts.paths import AGENT_ZIPAPP
+from fabfile.session.artifacts.agents import build_agents
+from fabfile.session.facts.paths import AGENT_ZIPAPP
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck

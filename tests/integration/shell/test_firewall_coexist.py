@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.deploy.desired.firewall import cluster_addresses, firewall_manifest, firewall_view
-from fabfile.facts.model import Facts, UnmanagedChain
-from fabfile.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_SCRIPT, FIREWALL_UFW_FILE
-from fabfile.facts.probe import parse_probe_output
+from fabfile.session.facts.model import Facts, UnmanagedChain
+from fabfile.session.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_SCRIPT, FIREWALL_UFW_FILE
+from fabfile.session.facts.probe import parse_probe_output
 from tests.integration.deploy.desired import test_firewall_traffic
 from tests.support.hosts.fake_programs import PATH
 from tests.support.hosts.script_host import SHELLS

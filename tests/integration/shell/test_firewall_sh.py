@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.deploy.desired.firewall import cluster_addresses, firewall_manifest, firewall_view
-from fabfile.facts.model import FirewallRulesFact
-from fabfile.facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, FIREWALL_UNIT_FILE
-from fabfile.facts.probe import parse_probe_output
+from fabfile.session.facts.model import FirewallRulesFact
+from fabfile.session.facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, FIREWALL_UNIT_FILE
+from fabfile.session.facts.probe import parse_probe_output
 from tests.support.hosts.fake_programs import PATH, script_file
 from tests.support.hosts.script_host import SHELLS, make_root, sha256_hex
 from tests.support.samples.cluster import ADDRESSES, CLUSTER

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from fabfile.facts.paths import MANAGED_UNITS, NEEDRESTART_FILE
+from fabfile.session.facts.paths import MANAGED_UNITS, NEEDRESTART_FILE
 from tests.support.samples.cluster import desired_manifest
 
 PRINT_DEFERRED = """

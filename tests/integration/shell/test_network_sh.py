@@ -19,8 +19,8 @@ import pytest
 
 from fabfile.common.scripts import load_python_script, load_shell_script
 from fabfile.config.model.network import LAB_RANGE, MESH_DEVICE, MESH_PORT, MeshNode, host_address, subnet_of
-from fabfile.network.peers import Peer, render_peers
-from fabfile.workspace.vault.mesh import with_new_keys
+from fabfile.session.network.peers import Peer, render_peers
+from fabfile.session.workspace.vault.mesh import with_new_keys
 from tests.support.hosts.namespace import PATH, Namespace
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ import pytest
 
 from fabfile.chaos.runner import drivers
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.facts.manifest import Manifest
+from fabfile.session.facts.manifest import Manifest
 from tests.support.hosts.script_host import (
     SHELLS,
     ScriptResult,

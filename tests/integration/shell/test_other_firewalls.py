@@ -11,9 +11,9 @@ from unittest.mock import Mock
 import pytest
 
 from fabfile.deploy.desired.firewall import known_chains
-from fabfile.facts.model import Facts, UnmanagedChain, UnmanagedFirewall
-from fabfile.facts.paths import FIREWALL_COEXIST_FILE
-from fabfile.facts.probe import parse_probe_output
+from fabfile.session.facts.model import Facts, UnmanagedChain, UnmanagedFirewall
+from fabfile.session.facts.paths import FIREWALL_COEXIST_FILE
+from fabfile.session.facts.probe import parse_probe_output
 from tests.support.hosts.fake_programs import PATH, script_file
 from tests.support.hosts.script_host import SHELLS, make_root
 

@@ -16,10 +16,10 @@ from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
 from fabfile.deploy.plan.checks import check_host_requirements
-from fabfile.facts.manifest import Account, Directory, File, Manifest, Unit
-from fabfile.facts.model import Facts, LeftoverFault, UnitFact
-from fabfile.facts.probe import parse_probe_output
-from fabfile.network.checks import check_kernels
+from fabfile.session.facts.manifest import Account, Directory, File, Manifest, Unit
+from fabfile.session.facts.model import Facts, LeftoverFault, UnitFact
+from fabfile.session.facts.probe import parse_probe_output
+from fabfile.session.network.checks import check_kernels
 from nexus_agents.worker.images.pulls import backoff_path, pull_unit, render_pull_unit
 from nexus_agents.worker.units.service import UNIT_DIR
 from tests.support.hosts.fake_programs import PATH, script_with_fakes

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.hosts.maintenance.model import PackageStatus, parse_package_status
+from fabfile.operations.hosts.maintenance.model import PackageStatus, parse_package_status
 from tests.support.hosts.fake_programs import script_file
 from tests.support.hosts.script_host import SHELLS, make_root, tree
 

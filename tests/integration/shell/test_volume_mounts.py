@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.volumes.checks import LayoutFeature, VolumeChange, check_layout, parse_layout
-from fabfile.volumes.model import parse_volume_listing
+from fabfile.storage.volumes.checks import LayoutFeature, VolumeChange, check_layout, parse_layout
+from fabfile.storage.volumes.model import parse_volume_listing
 from tests.support.hosts.fake_programs import script_file
 from tests.support.hosts.script_host import SCRIPTS
 from tests.support.hosts.volume_hosts import can_mount

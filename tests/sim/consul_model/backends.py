@@ -16,10 +16,10 @@ from typing import Any, Protocol
 
 import pytest
 
-from fabfile.artifacts import binaries
-from fabfile.artifacts.model import Artifact
 from fabfile.common.errors import ArtifactUnavailableError
 from fabfile.config.model.cluster import Arch, BinarySource
+from fabfile.session.artifacts import binaries
+from fabfile.session.artifacts.model import Artifact
 from tests.sim.cluster import Cluster
 from tests.sim.scheduler import Process
 from tests.support.local_servers import free_ports, unpack_binary, wait

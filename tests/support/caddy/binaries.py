@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.binaries import BinaryRequest, cache_dir, find_cached, load_pins, resolve_binaries
-from fabfile.artifacts.model import Artifact, common_candidate_sources
 from fabfile.common.errors import ArtifactUnavailableError
 from fabfile.config.model.cluster import Arch, BinarySource
+from fabfile.session.artifacts.binaries import BinaryRequest, cache_dir, find_cached, load_pins, resolve_binaries
+from fabfile.session.artifacts.model import Artifact, common_candidate_sources
 from tests.support.local_servers import free_ports, install_from_conda, unpack_binary
 from tests.support.platforms import skip_unless_linux
 

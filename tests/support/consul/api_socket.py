@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.ssh import consul_http
+from fabfile.session.ssh import consul_http
 from tests.support.hosts.inprocess_sshd import PathEcho
 
 _connection_numbers = itertools.count(1)

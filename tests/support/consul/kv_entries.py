@@ -6,7 +6,7 @@ import base64
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from fabfile.consul_client.kv import KvEntry
+from fabfile.session.consul_client.kv import KvEntry
 from nexus_agents.protocol.codec import encode
 
 

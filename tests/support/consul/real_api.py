@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from fabfile.ssh.consul_http import HttpResponse
+from fabfile.session.ssh.consul_http import HttpResponse
 from tests.sim.consul_model.backends import RealConsul, consul_binary
 
 

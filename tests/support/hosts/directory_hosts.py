@@ -9,8 +9,8 @@ from typing import Any, NoReturn
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster, Host
-from fabfile.ssh.execute import CommandResult
-from fabfile.ssh.remote import Remote
+from fabfile.session.ssh.execute import CommandResult
+from fabfile.session.ssh.remote import Remote
 from tests.support.hosts.script_host import make_root
 from tests.support.platforms import skip_unless_linux
 

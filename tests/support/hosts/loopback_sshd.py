@@ -15,7 +15,7 @@ from typing import Any
 import paramiko
 
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
-from fabfile.ssh.remote import Remote
+from fabfile.session.ssh.remote import Remote
 
 
 @dataclass

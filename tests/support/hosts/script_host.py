@@ -25,9 +25,9 @@ from fabfile.common.resources import RESOURCES_DIR
 from fabfile.common.scripts import load_shell_script
 from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.rollout.apply import stream_payload
-from fabfile.facts.manifest import File, Manifest
-from fabfile.facts.model import Facts
-from fabfile.facts.probe import parse_probe_output
+from fabfile.session.facts.manifest import File, Manifest
+from fabfile.session.facts.model import Facts
+from fabfile.session.facts.probe import parse_probe_output
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.platforms import skip_unless_linux
 

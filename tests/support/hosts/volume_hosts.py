@@ -23,9 +23,9 @@ import dacite
 import nexus_agents
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
 from fabfile.config.model.service import Services
-from fabfile.ssh.fleet import Fleet
-from fabfile.volumes.operations import VolumeContext
-from fabfile.volumes.store import survey_volumes
+from fabfile.session.ssh.fleet import Fleet
+from fabfile.storage.volumes.operations import VolumeContext
+from fabfile.storage.volumes.store import survey_volumes
 from nexus_agents.protocol import keys
 from tests.support.hosts.loopback_sshd import Sshd, client_key, sshd
 from tests.support.platforms import IS_LINUX, skip_unless_linux

@@ -6,17 +6,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from fabfile.artifacts.model import AgentProgram, Artifact, Program
 from fabfile.config.model import service
 from fabfile.config.model.cluster import Arch, Cluster, Host
 from fabfile.config.model.network import MeshNode
 from fabfile.config.model.secrets import KeyPair, Secrets, Token
 from fabfile.deploy.desired.host import ClusterContext
 from fabfile.deploy.desired.host import desired_manifest as host_desired_manifest
-from fabfile.facts.addresses import HostAddress
-from fabfile.facts.manifest import Manifest
-from fabfile.facts.model import Facts, FileFact, UnitFact
-from fabfile.workspace.vault.credentials import token_names
+from fabfile.session.artifacts.model import AgentProgram, Artifact, Program
+from fabfile.session.facts.addresses import HostAddress
+from fabfile.session.facts.manifest import Manifest
+from fabfile.session.facts.model import Facts, FileFact, UnitFact
+from fabfile.session.workspace.vault.credentials import token_names
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import DesiredServices
 from tests.support.hosts.script_host import sha256_hex

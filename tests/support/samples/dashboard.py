@@ -7,16 +7,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from fabfile.audit.model import AuditRecord
 from fabfile.config.model.cluster import Cluster
-from fabfile.dashboard.model.state import DashboardState, DrillSummary, HostReading, Traffic
-from fabfile.doctor.model import Certificate
-from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics
+from fabfile.config.placement.capacity import Workload
+from fabfile.config.placement.outages import Outage, predict_outages
 from fabfile.health.history import LoggedEvent
 from fabfile.health.jobs import JobHealth
 from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
-from fabfile.placement.capacity import Workload
-from fabfile.placement.outages import Outage, predict_outages
+from fabfile.observe.dashboard.model.state import DashboardState, DrillSummary, HostReading, Traffic
+from fabfile.observe.doctor.model import Certificate
+from fabfile.session.audit.model import AuditRecord
+from fabfile.session.facts.diagnostics import ClockOffset, Disk, HostDiagnostics
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.jobs import JobResult, PastRun
 from nexus_agents.protocol.leadership import Event, EventKind

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from fabfile.config.model.postgres import ENGINE, RECIPE, RECIPE_VARIABLE, VERSION_VARIABLE, Layout, apply_layout
-from fabfile.consul_client.kv import KvEntry
 from fabfile.health.postgres.model import MemberStatus, Role, Standby
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
+from fabfile.session.consul_client.kv import KvEntry
 from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment

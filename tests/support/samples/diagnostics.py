@@ -9,12 +9,12 @@ from typing import Any
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster
-from fabfile.doctor.model import ConsulMember, Diagnostics
-from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics, MaintenanceHistory
-from fabfile.facts.model import Facts, FileFact
-from fabfile.facts.paths import AGENT_BY_ROLE, IDENTITY_FILE, MESH_PEERS_FILE
 from fabfile.health.model import ConsulStatus, evaluate_health
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
+from fabfile.observe.doctor.model import ConsulMember, Diagnostics
+from fabfile.session.facts.diagnostics import ClockOffset, Disk, HostDiagnostics, MaintenanceHistory
+from fabfile.session.facts.model import Facts, FileFact
+from fabfile.session.facts.paths import AGENT_BY_ROLE, IDENTITY_FILE, MESH_PEERS_FILE
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas
 from tests.support.messages import make_spec

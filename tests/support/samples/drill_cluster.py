@@ -7,10 +7,10 @@ from pathlib import Path
 
 from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.chaos.runner.plan import DrillInputs, DrillPlan, DrillRequest, plan_drill
+from fabfile.config.placement.capacity import Workload
 from fabfile.config.services.parser import parse_services
-from fabfile.facts.addresses import HostAddress
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
-from fabfile.placement.capacity import Workload
+from fabfile.session.facts.addresses import HostAddress
 from nexus_agents.protocol.keys import instance_name
 from nexus_agents.protocol.network import ClusterHost
 from tests.support.samples.cluster import make_cluster

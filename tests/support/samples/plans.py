@@ -15,15 +15,15 @@ from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
-from fabfile.delivery.model import SourceUpload
-from fabfile.delivery.planner import plan_delivery
-from fabfile.delivery.release import Release
+from fabfile.deploy.delivery.model import SourceUpload
+from fabfile.deploy.delivery.planner import plan_delivery
+from fabfile.deploy.delivery.release import Release
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
-from fabfile.facts.model import Facts
-from fabfile.postgres.plan import DatabaseChanges
-from fabfile.ssh.fleet import Fleet
+from fabfile.session.facts.model import Facts
+from fabfile.session.ssh.fleet import Fleet
+from fabfile.storage.postgres.plan import DatabaseChanges
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS
 
 

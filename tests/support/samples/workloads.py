@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from fabfile.placement.capacity import Workload
+from fabfile.config.placement.capacity import Workload
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import Group, NetworkMode, Replicas, ServiceSpec, VolumeMount
 

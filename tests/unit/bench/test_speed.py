@@ -12,7 +12,7 @@ import yaml
 from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import BinarySource, Cluster, Host, SshDefaults
-from fabfile.facts.paths import CONSUL_CONFIG_FILE
+from fabfile.session.facts.paths import CONSUL_CONFIG_FILE
 from tests.bench.harness import report, stats, targets, tools
 from tests.bench.harness.end_state import source_name, with_own_addresses
 from tests.bench.harness.stats import Sample

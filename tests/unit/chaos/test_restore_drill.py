@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from fabfile.backups.isolated_copy import choose_worker
 from fabfile.chaos.report.junit import render_junit
 from fabfile.chaos.restore_drill import RestoreDrill, result_json, to_record
 from fabfile.chaos.views import drill_exit_code
 from fabfile.common.errors import RefusedError
-from fabfile.placement.capacity import Workload
-from fabfile.volumes.model import VolumeSurvey
+from fabfile.config.placement.capacity import Workload
+from fabfile.storage.backups.isolated_copy import choose_worker
+from fabfile.storage.volumes.model import VolumeSurvey
 from nexus_agents.protocol.backups import Credentials, DrillResult, Failure, FailureReason, SnapshotInfo
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.restores import DrillRequest, StoredBackup

@@ -22,14 +22,14 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import Host
 from fabfile.config.services.parser import parse_services
-from fabfile.console.command import command
-from fabfile.console.output import print_errors
 from fabfile.deploy import commands as deploy_commands
-from fabfile.facts.model import Facts, LockFact
-from fabfile.hosts.commands import membership
-from fabfile.monitoring.logs import service_logs
-from fabfile.services import commands as services_commands
-from fabfile.ssh.fleet import Fleet
+from fabfile.observe.monitoring.logs import service_logs
+from fabfile.operations.hosts.commands import membership
+from fabfile.operations.services import commands as services_commands
+from fabfile.session.console.command import command
+from fabfile.session.console.output import print_errors
+from fabfile.session.facts.model import Facts, LockFact
+from fabfile.session.ssh.fleet import Fleet
 from tests.support.cli_types import RunCli
 from tests.support.samples.cluster import bare_facts
 from tests.support.samples.plans import application_plan
@@ -46,7 +46,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         raise AssertionError("a connection was made")
 
     for module in ("host_keys.trust", "connect"):  # in this order, or trust could import the substitute and retain it
-        monkeypatch.setattr(f"fabfile.ssh.{module}.new_connection", connect)
+        monkeypatch.setattr(f"fabfile.session.ssh.{module}.new_connection", connect)
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
     (tmp_path / "hosts.yml").write_text(HOSTS)
@@ -423,7 +423,7 @@ def test_trust_continues_after_a_host_fails(
         if host.name == "w1":
             raise RefusedError(Refusal.NOT_CONFIRMED, "not confirmed; nothing was changed")
 
-    monkeypatch.setattr("fabfile.hosts.commands.membership.trust_host", pin)
+    monkeypatch.setattr("fabfile.operations.hosts.commands.membership.trust_host", pin)
     assert run_failing(membership.trust) == 1
     assert attempted == ["m1", "w1", "w2"]
     assert capsys.readouterr().err.splitlines() == [

@@ -16,8 +16,8 @@ from fabfile.cli.help.views import render_command
 from fabfile.cli.namespace import GROUPS, namespace
 from fabfile.common.manual import cite_by_command
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.console import output
-from fabfile.console.options import convert_options
+from fabfile.session.console import output
+from fabfile.session.console.options import convert_options
 
 COMMANDS = namespace()
 HELP = describe_commands(COMMANDS)

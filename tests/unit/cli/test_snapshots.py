@@ -17,15 +17,15 @@ from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.chaos.views import show_record
 from fabfile.cli import program
 from fabfile.cli.namespace import namespace
-from fabfile.console import output
-from fabfile.dashboard.model.state import DashboardState
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.views import show_plan
-from fabfile.doctor.model import Diagnostics
 from fabfile.health.model import ClusterHealth
 from fabfile.health.usage import Usage
-from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
+from fabfile.observe.dashboard.model.state import DashboardState
+from fabfile.observe.doctor.model import Diagnostics
+from fabfile.session.console import output
+from fabfile.storage.volumes.model import Placement, VolumeDirectory, VolumeSurvey
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.golden import GOLDEN_DIR, assert_golden
@@ -100,7 +100,7 @@ def session(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch,
     monkeypatch.setattr(program, "install_output_sanitizer", lambda: None)  # it would outlive the test
     Path("hosts.yml").write_text("cluster: prod\nhosts: {m1: {ssh: 198.18.0.1, roles: [manager, worker]}}\n")
     session = Session(capsys, monkeypatch)
-    for package in ("health", "services", "doctor"):
+    for package in ("health", "operations.services", "observe.doctor"):
         session.stub(f"{package}.commands.require_state_present", None)
     return session
 
@@ -135,18 +135,18 @@ def record_status(session: Session) -> None:
 
 
 def record_service_list(session: Session) -> None:
-    session.stub("services.commands.fetch_usage", dict.fromkeys(("web", "shop_web"), Usage(12.3, 180_000_000)))
+    session.stub("operations.services.commands.fetch_usage", dict.fromkeys(("web", "shop_web"), Usage(12.3, 180_000_000)))
     for case, diagnostics in sample_diagnostics().items():
-        session.stub("services.commands.fetch_services_health", diagnostics.health.consul.services_health)
+        session.stub("operations.services.commands.fetch_services_health", diagnostics.health.consul.services_health)
         session.run("service.list", case)
-    session.stub("services.commands.fetch_services_health", applications_health().consul.services_health)
+    session.stub("operations.services.commands.fetch_services_health", applications_health().consul.services_health)
     session.run("service.list", "several applications")
     session.run("service.list --name web", "several applications")
 
 
 def record_doctor(session: Session) -> None:
     for case, diagnostics in sample_diagnostics().items():
-        session.stub("doctor.commands.collect_diagnostics", diagnostics)
+        session.stub("observe.doctor.commands.collect_diagnostics", diagnostics)
         session.run("doctor", case)
 
 
@@ -160,11 +160,11 @@ def record_volume_list(session: Session) -> None:
     )
     degraded = replace(healthy, directories=(), free={"w2": 50 * GB}, unreachable={"w1": "no route to host"})
     for case, survey in (("healthy", healthy), ("w1 is unreachable", degraded)):
-        session.stub("volumes.commands.survey_volumes", (survey, []))
+        session.stub("storage.volumes.commands.survey_volumes", (survey, []))
         session.run("volume.list", case)
     Path("hosts.yml").write_text(Path("hosts.yml").read_text() + "backups: {nearby: {host: m1}}\n")
-    session.stub("volumes.commands.survey_volumes", (replace(healthy, directories=(data,)), []))
-    session.stub("volumes.commands.fetch_backup_health", backup_health(failing_values(NOW), NOW))
+    session.stub("storage.volumes.commands.survey_volumes", (replace(healthy, directories=(data,)), []))
+    session.stub("storage.volumes.commands.fetch_backup_health", backup_health(failing_values(NOW), NOW))
     session.run("volume.list", "backups fail")
 
 

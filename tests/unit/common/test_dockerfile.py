@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from fabfile.artifacts.build_context import check_isolation
 from fabfile.common.dockerfile import Stage, parse_dockerfile
 from fabfile.common.errors import NexusError
+from fabfile.session.artifacts.build_context import check_isolation
 
 
 @pytest.mark.parametrize(

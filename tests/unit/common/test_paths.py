@@ -8,13 +8,13 @@ import pytest
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from fabfile.artifacts.binaries import cache_dir
 from fabfile.chaos import commands as chaos_commands
 from fabfile.chaos.verdict.record import DrillRecord
-from fabfile.cluster.commands import secrets
 from fabfile.common import paths
 from fabfile.common.errors import InputError
-from fabfile.console.command import command
+from fabfile.operations.cluster.commands import secrets
+from fabfile.session.artifacts.binaries import cache_dir
+from fabfile.session.console.command import command
 from tests.commands import bench
 
 HOSTS = "cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager]}}\n"

@@ -17,9 +17,9 @@ from fabfile.config.model.cluster import BackupDestination, Cluster
 from fabfile.config.model.service import Services, desired_services
 from fabfile.config.services.parser import parse_services
 from fabfile.config.services.warnings import find_backup_warnings
-from fabfile.workspace.vault.backups import backup_master_key, keyring
-from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
-from fabfile.workspace.vault.store import Vault
+from fabfile.session.workspace.vault.backups import backup_master_key, keyring
+from fabfile.session.workspace.vault.service_secrets import require_secrets, set_secret
+from fabfile.session.workspace.vault.store import Vault
 from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy, S3Key
 from tests.support.samples.cluster import SECRETS
 from tests.support.samples.plans import parse_application, published_applications

@@ -16,7 +16,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.common.scripts import PROGRAMS
 from fabfile.deploy.container_data import ContainerData, container_risks, fetch_instance_risks
-from fabfile.volumes.risk_review import accept_risks
+from fabfile.storage.volumes.risk_review import accept_risks
 from tests.support.samples.workloads import DATABASE, running, sized
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the program runs only on hosts")

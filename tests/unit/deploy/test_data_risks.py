@@ -13,8 +13,8 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Services
 from fabfile.deploy.data_risks import host_rollback_risks, refuse_unplanned_risks
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.volumes.risk_review import accept_risks, show_risks
-from fabfile.volumes.risks import DataRisk, RiskKind
+from fabfile.storage.volumes.risk_review import accept_risks, show_risks
+from fabfile.storage.volumes.risks import DataRisk, RiskKind
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, desired_manifest, facts_for
 from tests.support.samples.plans import application_plan, deploy_plan

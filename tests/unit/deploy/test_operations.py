@@ -14,9 +14,9 @@ from fabfile.config.model.service import Published
 from fabfile.deploy.operations import DeployRequest, prepare_deploy, unknown_state_warnings
 from fabfile.deploy.plan.model import Observation
 from fabfile.deploy.views import service_lines
-from fabfile.facts.paths import IDENTITY_FILE
-from fabfile.ssh.fleet import Fleet
-from fabfile.workspace.state import REPLICATED_FILE
+from fabfile.session.facts.paths import IDENTITY_FILE
+from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.workspace.state import REPLICATED_FILE
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
 from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan, parse_application

@@ -23,8 +23,8 @@ from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import DeployPlan
 from fabfile.deploy.plan.saved import secret_inputs
 from fabfile.deploy.progress_views import JsonProgress
-from fabfile.facts.manifest import Manifest, text_file
-from fabfile.facts.model import Facts
+from fabfile.session.facts.manifest import Manifest, text_file
+from fabfile.session.facts.model import Facts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
 from tests.support.cli_types import RunCli
 from tests.support.refusals import refused

@@ -17,11 +17,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
-from fabfile.consul_client import api
-from fabfile.consul_client.api import Consul, ConsulApiError
-from fabfile.consul_client.kv import CheckSession
-from fabfile.consul_client.published_services import fetch_published_services
-from fabfile.delivery.model import with_rolled_back_versions
+from fabfile.deploy.delivery.model import with_rolled_back_versions
 from fabfile.deploy.previous_versions import (
     ServiceRollback,
     can_roll_back,
@@ -29,7 +25,11 @@ from fabfile.deploy.previous_versions import (
     retry_rollouts,
     save_previous_versions,
 )
-from fabfile.services import changes
+from fabfile.operations.services import changes
+from fabfile.session.consul_client import api
+from fabfile.session.consul_client.api import Consul, ConsulApiError
+from fabfile.session.consul_client.kv import CheckSession
+from fabfile.session.consul_client.published_services import fetch_published_services
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState

@@ -7,8 +7,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from fabfile.console.verbosity import verbose_output
 from fabfile.deploy.progress_views import create_progress
+from fabfile.session.console.verbosity import verbose_output
 
 
 def run_wave(outcome: str) -> None:

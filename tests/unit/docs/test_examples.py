@@ -19,7 +19,7 @@ from fabfile.common.errors import InputError
 from fabfile.config.inventory.parser import parse_inventory
 from fabfile.config.services.parser import parse_services
 from fabfile.config.yaml.file_reader import null_reader
-from fabfile.importers.files import import_files
+from fabfile.onboarding.importers.files import import_files
 from tests.support.markdown import CURRENT_PAGES, DOCS_DIR, CodeBlock, code_blocks, code_spans, page_id
 
 STANDARD_INVENTORY = {"cluster": "prod", "hosts": "{a: {ssh: 10.0.0.1, roles: [manager, worker, loadbalancer]}}"}

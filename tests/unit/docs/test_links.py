@@ -35,7 +35,9 @@ def test_paths_in_page_exist(page: Path) -> None:
 
 
 def test_missing_paths_are_detected() -> None:
-    text = "`fabfile/gone/` `pytest tests/gone.py::test_a` `ssh/gone.py` `ssh/fleet.py` `/etc/gone.sh` `nexus/primary`"
+    text = (
+        "`fabfile/gone/` `pytest tests/gone.py::test_a` `ssh/gone.py` `session/ssh/fleet.py` `/etc/gone.sh` `nexus/primary`"
+    )
     assert missing_paths(text) == ["fabfile/gone/", "tests/gone.py", "ssh/gone.py"]
 
 

@@ -14,8 +14,8 @@ from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.cli.namespace import namespace
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.reference import hosts_json_schema, plain_text, services_json_schema
-from fabfile.console import attach
-from fabfile.doctor.diagnose import ALL_CHECKS
+from fabfile.observe.doctor.diagnose import ALL_CHECKS
+from fabfile.session.console import attach
 from tests.commands.generated_docs import generated
 from tests.support.markdown import DOCS_DIR, code_spans, headings, page_id
 from tests.support.metric_names import sample_names

@@ -15,12 +15,12 @@ from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import desired_services
 from fabfile.config.services.parser import parse_services
 from fabfile.config.yaml.file_reader import null_reader
-from fabfile.doctor.diagnose import diagnose
-from fabfile.doctor.model import Diagnostics
 from fabfile.health.backups import backup_rows
 from fabfile.health.model import ClusterHealth, ConsulStatus
 from fabfile.health.services_parser import parse_services_health
-from fabfile.postgres.expand import with_layouts
+from fabfile.observe.doctor.diagnose import diagnose
+from fabfile.observe.doctor.model import Diagnostics
+from fabfile.storage.postgres.expand import with_layouts
 from nexus_agents.alerts.backup_rules import backup_conditions
 from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.common.consul import KvSnapshot

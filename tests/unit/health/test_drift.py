@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.facts.manifest import Manifest, text_file
-from fabfile.facts.model import FirewallRulesFact, UnmanagedFirewall
-from fabfile.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
 from fabfile.health.drift import coexist_rules_drift, detect_drift, firewall_drift, units_needing_daemon_reload
+from fabfile.session.facts.manifest import Manifest, text_file
+from fabfile.session.facts.model import FirewallRulesFact, UnmanagedFirewall
+from fabfile.session.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
 from tests.support.samples.cluster import active, desired_manifest, facts_for
 
 NFT = Manifest(files=(text_file(FIREWALL_RULES_FILE, "rules"),))

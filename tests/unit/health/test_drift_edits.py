@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from fabfile.deploy.plan.diff import UnitAction, diff_host
-from fabfile.facts.manifest import compute_stamp
-from fabfile.facts.model import Facts
 from fabfile.health.drift import detect_drift, unit_reads_file
+from fabfile.session.facts.manifest import compute_stamp
+from fabfile.session.facts.model import Facts
 from tests.support.samples.cluster import active, desired_manifest, facts_for
 
 MANIFEST = desired_manifest("all1", "1.22.7")

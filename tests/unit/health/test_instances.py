@@ -16,7 +16,7 @@ from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
 from fabfile.health.usage import sum_usage
 from fabfile.health.views import print_instance_table, print_service_table
-from fabfile.services.commands import _select_instance
+from fabfile.operations.services.commands import _select_instance
 from nexus_agents.alerts.cluster_state import _KV_PREFIXES, read_cluster_state, service_verdicts
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
@@ -176,7 +176,9 @@ def test_restart_waits_for_its_own_instance(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_exec_prefers_a_healthy_instance_unless_a_slot_is_given(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fabfile.services.commands.fetch_services_health", lambda _: read(reporting("web", passing=False)))
+    monkeypatch.setattr(
+        "fabfile.operations.services.commands.fetch_services_health", lambda _: read(reporting("web", passing=False))
+    )
     chosen = [_select_instance(Mock(), "web", place, needs_instance=True)[:2] for place in ("", "w1", "w1/1", "w2/2")]
     assert chosen == [("w1", 2), ("w1", 2), ("w1", 1), ("w2", 2)]
     for place in ("w1/3", "w1/", "w1/x", "/2", "lb1"):

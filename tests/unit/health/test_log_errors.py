@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fabfile.health.log_errors import error_query, summarize_log_errors
-from fabfile.ssh.journal import JournalLine
+from fabfile.session.ssh.journal import JournalLine
 
 RELOADED = '{"level":"error","ts":1.5,"logger":"http","msg":"server shutdown","error":"context canceled"}'
 

@@ -10,10 +10,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fabfile.common.errors import HostError, parsing_host_data
-from fabfile.consul_client.kv import KvEntry
 from fabfile.health.commands import _print_event
 from fabfile.health.history import ELECTED, parse_actions, parse_event
 from fabfile.health.services_parser import parse_services_health
+from fabfile.session.consul_client.kv import KvEntry
 from nexus_agents.protocol import keys
 from tests.support.consul.kv_entries import entry
 from tests.support.primary_history import check_history

@@ -10,11 +10,11 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Role
-from fabfile.facts.model import Facts, FirewallRulesFact, LeftoverFault, UnitFact, UnmanagedFirewall
-from fabfile.facts.paths import AGENT_BY_ROLE, MESH_UNIT, NETWORK_UNIT
 from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.problems import ProblemKind
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
+from fabfile.session.facts.model import Facts, FirewallRulesFact, LeftoverFault, UnitFact, UnmanagedFirewall
+from fabfile.session.facts.paths import AGENT_BY_ROLE, MESH_UNIT, NETWORK_UNIT
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
 from nexus_agents.protocol.delivery_health import Gap

@@ -6,19 +6,19 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.backups.restore_plan import newer_copy_warnings
 from fabfile.common.errors import RefusedError
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.health.newest_data import find_newer_backups, recovery_commands
 from fabfile.health.standbys import standby_problems
-from fabfile.hosts.checks import check_removal
-from fabfile.volumes.model import VolumeSurvey
-from fabfile.volumes.standby.move import copy_times, plan_standby_move
+from fabfile.operations.hosts.checks import check_removal
+from fabfile.storage.backups.restore_plan import newer_copy_warnings
+from fabfile.storage.volumes.model import VolumeSurvey
+from fabfile.storage.volumes.standby.move import copy_times, plan_standby_move
 from nexus_agents.protocol.backup_health import BackupHealth, DrillHealth, RepositoryHealth, VolumeBackups
 from nexus_agents.protocol.backups import SnapshotInfo
 from nexus_agents.protocol.standby import StandbyHealth
-from tests.unit.hosts.test_lost_volumes import LOST, VOLUMES, WORKLOAD, plan
-from tests.unit.volumes.standby.test_plan import RECORD, STANDBY, make_state
+from tests.unit.operations.hosts.test_lost_volumes import LOST, VOLUMES, WORKLOAD, plan
+from tests.unit.storage.volumes.standby.test_plan import RECORD, STANDBY, make_state
 
 CLUSTER = replace(LOST.cluster, backups={"far": BackupDestination(host="w3"), "lost": BackupDestination(host="w1")})
 MOVE, RESTORE = "inv volume.move data w2", "inv volume.restore data --host w2"

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.apps.model import ApplicationSummary
 from fabfile.config.model.application import ApplicationState
-from fabfile.dashboard.model.page import build_page
-from fabfile.dashboard.model.services import ServiceState
 from fabfile.health.postgres.model import MemberStatus
 from fabfile.health.postgres.status import services_json
 from fabfile.health.problems import ProblemKind
 from fabfile.health.status_view import show_status
+from fabfile.observe.dashboard.model.page import build_page
+from fabfile.observe.dashboard.model.services import ServiceState
+from fabfile.operations.apps.model import ApplicationSummary
 from tests.support.samples.dashboard import SIX_HOSTS, with_services
 from tests.support.samples.database_health import LEADER, STANDBY, database_health
 from tests.support.samples.diagnostics import NOW, make_diagnostics

@@ -7,10 +7,10 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from fabfile.common.errors import RefusedError
-from fabfile.consul_client.kv import KvEntry
 from fabfile.health import primary
 from fabfile.health.services import ServicesHealth
-from fabfile.ssh.consul_http import HttpResponse
+from fabfile.session.consul_client.kv import KvEntry
+from fabfile.session.ssh.consul_http import HttpResponse
 
 
 def promote(monkeypatch: pytest.MonkeyPatch, *terms: tuple[str, int]) -> int:

@@ -6,7 +6,6 @@ from collections import Counter
 
 import pytest
 
-from fabfile.facts.model import UnmanagedFirewall
 from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.reachability import (
     Endpoint,
@@ -15,6 +14,7 @@ from fabfile.health.reachability import (
     endpoints_to_probe,
     parse_probe_results,
 )
+from fabfile.session.facts.model import UnmanagedFirewall
 from tests.support.samples.cluster import active, bare_facts, make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", w1="worker", lb1="loadbalancer")

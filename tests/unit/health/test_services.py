@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.consul_client.kv import KvEntry
 from fabfile.health.services import HeldVolume, InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.health.services_parser import KV_PREFIXES, parse_services_health
+from fabfile.session.consul_client.kv import KvEntry
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.leadership import PrimaryLock

@@ -9,11 +9,11 @@ import pytest
 
 from fabfile.common.errors import HostKeyError
 from fabfile.config.inventory.parser import parse_inventory
-from fabfile.console import output
 from fabfile.health.endpoints import route_urls
 from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.services import ServiceHealth
 from fabfile.health.status_view import next_command, show_status, summarize_units
+from fabfile.session.console import output
 from nexus_agents.protocol.routes import Route
 from tests.support.samples.dashboard import SIX_HOSTS, healthy_state, one_dead, service
 from tests.support.samples.diagnostics import NOW, make_diagnostics

@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from fabfile.config.model.cluster import Host
-from fabfile.consul_client.api import ConsulApiError
-from fabfile.facts.model import Facts, FirewallRulesFact, LeftoverFault
 from fabfile.health import verify
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus, evaluate_health
 from fabfile.health.problems import ProblemKind
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.health.verify import CheckResult
-from fabfile.ssh.execute import CommandResult
-from fabfile.ssh.remote import HostTokens, Remote
+from fabfile.session.consul_client.api import ConsulApiError
+from fabfile.session.facts.model import Facts, FirewallRulesFact, LeftoverFault
+from fabfile.session.ssh.execute import CommandResult
+from fabfile.session.ssh.remote import HostTokens, Remote
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings
 from nexus_agents.protocol.reports import InstanceState, WaitReason

@@ -16,8 +16,8 @@ from fabfile.health import commands as health_commands
 from fabfile.health import verify
 from fabfile.health.history import ELECTED, LeadershipTerm, PrimaryAction, Trace, parse_event
 from fabfile.health.verify import fetch_trace, history_checks
-from fabfile.ssh import fleet
-from fabfile.ssh.execute import CommandResult
+from fabfile.session.ssh import fleet
+from fabfile.session.ssh.execute import CommandResult
 from tests.support.samples.cluster import make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager", w1="worker")

@@ -10,8 +10,8 @@ import yaml
 from fabfile.cli.demo import collect_responses
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.lab import demo_services, paths
-from fabfile.workspace.services_file import load_project
-from fabfile.workspace.vault.service_secrets import load_service_secrets, require_secrets
+from fabfile.session.workspace.services_file import load_project
+from fabfile.session.workspace.vault.service_secrets import load_service_secrets, require_secrets
 
 
 def test_demo_collects_responses_from_all_instances() -> None:

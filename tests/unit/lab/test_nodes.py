@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import yaml
 
-from fabfile.artifacts.debian import parse_sites
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.lab import apt, compose, demo_services, engine, keys, node_image
+from fabfile.session.artifacts.debian import parse_sites
 
 HOSTS = RESOURCES_DIR / "hosts.yml"
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.consul_client import acl_policies
+from fabfile.session.consul_client import acl_policies
 from nexus_agents.alerts import agent, host_facts, incidents, no_leader, outbox
 from nexus_agents.common.consul import Consul, ConsulError, Status
 from nexus_agents.protocol import keys

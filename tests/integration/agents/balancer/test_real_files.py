@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from fabfile.artifacts.source_scan import scan_source
-from fabfile.artifacts.source_store import SourceStore
 from fabfile.config.services.parser import parse_services
-from fabfile.delivery.model import SourceUpload, with_source_digests
+from fabfile.deploy.delivery.model import SourceUpload, with_source_digests
+from fabfile.session.artifacts.source_scan import scan_source
+from fabfile.session.artifacts.source_store import SourceStore
 from tests.support.caddy.binaries import caddy_binary
 from tests.support.caddy.config_reader import SETTINGS, deployed_routes
 from tests.support.caddy.server import Balancer, Response, echo_instance, running_balancer

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fabfile.config.services.parser import parse_services
-from fabfile.workspace.vault import pki
+from fabfile.session.workspace.vault import pki
 from nexus_agents.protocol.routes import Route
 from tests.support.caddy.binaries import free_ports
 from tests.support.caddy.config_reader import deployed_routes

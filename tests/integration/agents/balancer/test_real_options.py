@@ -13,8 +13,8 @@ import pytest
 
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.services.parser import parse_services
-from fabfile.delivery.file_contents import service_files_of, with_secret_digests
-from fabfile.workspace.vault import pki
+from fabfile.deploy.delivery.file_contents import service_files_of, with_secret_digests
+from fabfile.session.workspace.vault import pki
 from nexus_agents.protocol.routes import Route
 from tests.support.caddy.binaries import caddy_binary, free_ports
 from tests.support.caddy.config_reader import SETTINGS, deployed_routes

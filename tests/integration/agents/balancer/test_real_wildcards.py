@@ -14,8 +14,8 @@ import pytest
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Services
 from fabfile.config.services.parser import parse_services
-from fabfile.delivery.file_contents import service_files_of, with_secret_digests
-from fabfile.workspace.vault import pki
+from fabfile.deploy.delivery.file_contents import service_files_of, with_secret_digests
+from fabfile.session.workspace.vault import pki
 from tests.support.caddy.binaries import caddy_binary, free_ports
 from tests.support.caddy.config_reader import SETTINGS, deployed_routes
 from tests.support.caddy.server import Balancer, echo_instance, running_balancer

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.workspace.vault import pki
+from fabfile.session.workspace.vault import pki
 from nexus_agents.common.probes import MAX_REQUESTS, CheckResult, Target, probe
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode
 from nexus_agents.worker.health.checks import HealthChecks, build_check, next_delay

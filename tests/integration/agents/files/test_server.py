@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from fabfile.consul_client.acl_policies import token_rules
-from fabfile.consul_client.service_files import store_files
-from fabfile.workspace.vault.credentials import service_files_key
+from fabfile.session.consul_client.acl_policies import token_rules
+from fabfile.session.consul_client.service_files import store_files
+from fabfile.session.workspace.vault.credentials import service_files_key
 from nexus_agents.common.consul import Consul, ConsulError, set_operation
 from nexus_agents.common.manager_client import ManagerError, RequestRefused
 from nexus_agents.delivery.files import download_file, fetch_file

@@ -19,7 +19,7 @@ import pytest
 
 from fabfile.common.scripts import load_python_script
 from fabfile.config.model.secrets import SCRAPE_NAME
-from fabfile.workspace.vault import pki
+from fabfile.session.workspace.vault import pki
 from nexus_agents.metrics.server import MAX_CONNECTIONS, LocalServer, ScrapeServer
 from tests.support.local_servers import wait
 

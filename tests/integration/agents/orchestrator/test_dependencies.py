@@ -10,7 +10,7 @@ import pytest
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.health.services import ServiceHealth
 from fabfile.health.services_parser import parse_services_health
-from fabfile.volumes.rename_plan import renamed_records
+from fabfile.storage.volumes.rename_plan import renamed_records
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseState, repeat_request
 from nexus_agents.protocol.codec import encode, from_data

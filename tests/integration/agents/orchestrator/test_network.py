@@ -13,9 +13,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from fabfile.cluster.restore_plan import merge_keys
-from fabfile.consul_client.acl_policies import token_rules
-from fabfile.consul_client.stored_state import HostDiskState
+from fabfile.operations.cluster.restore_plan import merge_keys
+from fabfile.session.consul_client.acl_policies import token_rules
+from fabfile.session.consul_client.stored_state import HostDiskState
 from nexus_agents.common.consul import Consul
 from nexus_agents.common.runtime import wall_time
 from nexus_agents.orchestrator.addresses import AddressPool

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.cluster.restore_plan import merge_keys
-from fabfile.consul_client.stored_state import HostDiskState
+from fabfile.operations.cluster.restore_plan import merge_keys
+from fabfile.session.consul_client.stored_state import HostDiskState
 from nexus_agents.alerts.cluster_state import read_cluster_state
 from nexus_agents.alerts.rules import service_conditions
 from nexus_agents.common.consul import ConsulError, decode_entry

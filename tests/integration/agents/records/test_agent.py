@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.consul_client.acl_policies import token_rules
+from fabfile.session.consul_client.acl_policies import token_rules
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.dns import BalancerState, DnsProvider, DnsStatus, RecordState

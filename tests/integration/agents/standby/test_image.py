@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.scripts import load_shell_script
-from fabfile.volumes.standby.hosts import Requirement, parse_image
+from fabfile.storage.volumes.standby.hosts import Requirement, parse_image
 from nexus_agents.protocol.standby import ImageState, StandbyRecord
 from nexus_agents.standby import btrfs, contents
 from nexus_agents.standby.image import Image

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.facts.paths import (
+from fabfile.session.facts.paths import (
     FIREWALL_RULES_FILE,
 )
 from tests.unit.deploy.desired.test_firewall import V4, V6, each_host, file_text, firewall

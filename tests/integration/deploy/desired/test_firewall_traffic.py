@@ -19,7 +19,7 @@ from fabfile.deploy.desired.firewall import (
     firewall_manifest,
     firewall_view,
 )
-from fabfile.facts.paths import FIREWALL_RULES_FILE
+from fabfile.session.facts.paths import FIREWALL_RULES_FILE
 from tests.support.samples.cluster import ADDRESSES, CLUSTER
 
 HOST = "10.77.2.1"  # w1's address in the mesh

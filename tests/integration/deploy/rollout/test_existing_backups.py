@@ -6,20 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.backups.host_runs import HostRunError
-from fabfile.backups.model import Backup
-from fabfile.backups.repositories import RepositoryContents
 from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
-from fabfile.consul_client.kv import KvStore
 from fabfile.deploy.rollout.existing_backups import (
     check_no_earlier_cluster,
     guard_joining_workers,
     guard_recovered_volumes,
     hold_empty_directories,
 )
-from fabfile.volumes.model import AWAITING_RESTORE, Placement
-from fabfile.volumes.operations import hold_volume
+from fabfile.session.consul_client.kv import KvStore
+from fabfile.storage.backups.host_runs import HostRunError
+from fabfile.storage.backups.model import Backup
+from fabfile.storage.backups.repositories import RepositoryContents
+from fabfile.storage.volumes.model import AWAITING_RESTORE, Placement
+from fabfile.storage.volumes.operations import hold_volume
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Failure, FailureReason, SnapshotInfo
 from nexus_agents.protocol.codec import to_data

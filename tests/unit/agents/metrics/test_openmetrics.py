@@ -14,7 +14,7 @@ import yaml
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.monitoring.prometheus import merge_metrics, parse_metrics
+from fabfile.observe.monitoring.prometheus import merge_metrics, parse_metrics
 from nexus_agents.metrics.agent_stats import agent_samples
 from nexus_agents.metrics.host import host_samples, parse_mount_points
 from nexus_agents.metrics.openmetrics import (

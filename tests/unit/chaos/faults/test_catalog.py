@@ -23,7 +23,7 @@ from fabfile.chaos.runner import drivers
 from fabfile.common.errors import InputError
 from fabfile.common.resources import SCRIPTS_DIR
 from fabfile.common.scripts import load_shell_script
-from fabfile.facts.model import LeftoverFault
+from fabfile.session.facts.model import LeftoverFault
 
 # Fault name -> text of the shell file whose header line `# faults: NAME ARG...; NAME ARG...` lists it.
 SCRIPT_BY_FAULT = {

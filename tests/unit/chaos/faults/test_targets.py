@@ -11,8 +11,8 @@ from fabfile.chaos.faults.catalog import GAMEDAY_FAULTS
 from fabfile.chaos.faults.targets import Target, affects_managers, peer_addresses, resolve_target
 from fabfile.common.errors import InputError
 from fabfile.config.model.cluster import Cluster, Role
-from fabfile.facts.addresses import HostAddress
 from fabfile.health.services import ServicesHealth
+from fabfile.session.facts.addresses import HostAddress
 from tests.support.samples.cluster import make_cluster
 from tests.support.samples.drill_cluster import ALIVE, CLUSTER, HEALTHY, service, services_health
 

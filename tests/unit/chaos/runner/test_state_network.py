@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.chaos.faults.bad_version import replaced_instances
+from fabfile.config.placement.outages import Effect
 from fabfile.config.services.parser import parse_services
 from fabfile.health.services import ServicesHealth
-from fabfile.placement.outages import Effect
 from tests.support.samples.drill_cluster import SNAPSHOT, plan, service, services_health
 from tests.unit.chaos.runner.test_state import RESTARTED, UP, injected_run, observation
 

@@ -14,8 +14,8 @@ from fabfile.config.inventory.dns import read_dns_secret
 from fabfile.config.inventory.registries import inventory_uses_of_secret
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
-from fabfile.hosts.replace import inventory_edits
-from fabfile.workspace.hosts_file import parse_hosts_text, set_host_addresses
+from fabfile.operations.hosts.replace import inventory_edits
+from fabfile.session.workspace.hosts_file import parse_hosts_text, set_host_addresses
 from tests.support.samples.cluster import SECRETS
 
 SERVER = {"server": "ns.example.org", "key": "nexus", "secret": "${secret:KEY}"}

@@ -21,7 +21,7 @@ from fabfile.config.inventory.keys import HOST_DEFAULTS_KEYS, HOST_KEYS, INVENTO
 from fabfile.config.model.cluster import ROLES, BinarySource, Cluster, SshDefaults
 from fabfile.config.reference import hosts_json_schema
 from fabfile.config.yaml.schema import ANY_NAME, Key
-from fabfile.workspace.hosts_file import load_hosts_file
+from fabfile.session.workspace.hosts_file import load_hosts_file
 
 EXAMPLES = sorted(p for p in (RESOURCES_DIR / "docs/examples").glob("*.yml") if p.name != "services.yml")
 SOURCE = Path("/ops/hosts.yml")

@@ -17,7 +17,7 @@ from fabfile.config.model.versions import (
     find_rollback_blocker,
     without_rollback_marker,
 )
-from fabfile.delivery.model import rollback_warnings, with_rolled_back_versions
+from fabfile.deploy.delivery.model import rollback_warnings, with_rolled_back_versions
 from nexus_agents.protocol.codec import decode, encode, from_data, to_data
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import (

@@ -17,7 +17,7 @@ from fabfile.config.model.service import Services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.config.services.parser import parse_services
 from fabfile.config.services.warnings import find_backup_warnings, find_service_warnings
-from fabfile.postgres.expand import with_default_backups, with_layouts, with_recipes
+from fabfile.storage.postgres.expand import with_default_backups, with_layouts, with_recipes
 from tests.support.samples.cluster import as_published, make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", w1="worker", w2="worker")

@@ -11,8 +11,8 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Application, Services, desired_routes
 from fabfile.config.services.parser import parse_application, parse_services
 from fabfile.config.services.warnings import find_backup_warnings, find_service_warnings
-from fabfile.workspace.editing import undo_edit
-from fabfile.workspace.services_file import set_replicas
+from fabfile.session.workspace.editing import undo_edit
+from fabfile.session.workspace.services_file import set_replicas
 
 SOURCE = Path("services.yml")
 SERVICES = """\

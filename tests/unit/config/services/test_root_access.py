@@ -11,8 +11,8 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.services import parser
 from fabfile.config.services.warnings import find_service_warnings
-from fabfile.importers.convert import convert_files
-from fabfile.importers.model import ProjectFiles
+from fabfile.onboarding.importers.convert import convert_files
+from fabfile.onboarding.importers.model import ProjectFiles
 from tests.support.samples.cluster import CLUSTER
 
 FLAG = "root on the host"

@@ -11,8 +11,8 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.routes import CustomCertificate
 from fabfile.config.model.service import Services
 from fabfile.config.model.service_diff import diff_services
+from fabfile.config.placement.dependencies import find_dependencies
 from fabfile.config.services.conflicts import find_conflicts, with_domain_owners
-from fabfile.placement.dependencies import find_dependencies
 from tests.support.samples.shared_paths import deploy, guest, owner
 
 BOTH = ["a.test", "b.test"]

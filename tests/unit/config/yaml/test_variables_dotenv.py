@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.config.yaml.variables import DotenvError
-from fabfile.workspace.services_file import parse_services_text
+from fabfile.session.workspace.services_file import parse_services_text
 
 PRIVATE_KEY = f"-----BEGIN PRIVATE KEY-----\n{'A' * 64}\n-----END PRIVATE KEY-----"
 TAGGED = "web:${NEXUS_TAG:-latest}"

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
-from fabfile.workspace.services_file import parse_services_text
-from tests.unit.workspace.test_git import commit, git
+from fabfile.session.workspace.services_file import parse_services_text
+from tests.unit.session.workspace.test_git import commit, git
 
 
 @pytest.fixture(autouse=True)

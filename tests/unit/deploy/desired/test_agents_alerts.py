@@ -9,9 +9,9 @@ import pytest
 
 from fabfile.config.model.cluster import AlertSettings
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets, Token
-from fabfile.consul_client.acl_policies import token_rules
-from fabfile.facts.paths import ALERTS_UNIT, MANAGED_PATHS, MANAGED_UNITS
-from fabfile.workspace.vault.credentials import token_names
+from fabfile.session.consul_client.acl_policies import token_rules
+from fabfile.session.facts.paths import ALERTS_UNIT, MANAGED_PATHS, MANAGED_UNITS
+from fabfile.session.workspace.vault.credentials import token_names
 from nexus_agents.protocol import keys
 from tests.support.samples.cluster import CLUSTER, CONTEXT, HOSTS, SECRETS, desired_manifest
 

@@ -20,11 +20,11 @@ from fabfile.deploy.desired.firewall import (
     firewall_manifest,
     firewall_view,
 )
-from fabfile.facts.manifest import Manifest
-from fabfile.facts.model import UnmanagedChain
-from fabfile.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
-from fabfile.monitoring.prometheus import render_scrape_files
-from fabfile.workspace.vault.store import _generate_secrets, add_missing_secrets
+from fabfile.observe.monitoring.prometheus import render_scrape_files
+from fabfile.session.facts.manifest import Manifest
+from fabfile.session.facts.model import UnmanagedChain
+from fabfile.session.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
+from fabfile.session.workspace.vault.store import _generate_secrets, add_missing_secrets
 from tests.support.samples.cluster import ADDRESSES, AGENTS, CLUSTER, SECRETS
 
 SCRAPED_CLUSTER = replace(CLUSTER, metrics_from=("203.0.113.7/32", "198.51.100.0/24"))

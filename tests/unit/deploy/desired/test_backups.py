@@ -13,10 +13,10 @@ from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.secrets import Token
 from fabfile.deploy.desired.firewall import firewall_manifest, firewall_view
 from fabfile.deploy.plan.diff import UnitAction, diff_host
-from fabfile.facts import paths
-from fabfile.facts.model import UnmanagedChain
-from fabfile.hosts.checks import Removal, check_not_backup_destination, describe_role_effects
-from fabfile.workspace.vault.backups import backup_master_key
+from fabfile.operations.hosts.checks import Removal, check_not_backup_destination, describe_role_effects
+from fabfile.session.facts import paths
+from fabfile.session.facts.model import UnmanagedChain
+from fabfile.session.workspace.vault.backups import backup_master_key
 from tests.support.samples import cluster as samples
 from tests.support.samples.cluster import desired_manifest, facts_for
 

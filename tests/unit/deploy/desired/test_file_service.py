@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from fabfile.deploy.plan.diff import UnitAction, diff_host
-from fabfile.facts.paths import FILES_PATHS, FILES_SETTINGS_FILE, FILES_SOCKET
-from fabfile.network.checks import missing_packages
+from fabfile.session.facts.paths import FILES_PATHS, FILES_SETTINGS_FILE, FILES_SOCKET
+from fabfile.session.network.checks import missing_packages
 from tests.support.samples.cluster import CLUSTER, SECRETS, bare_facts, desired_manifest, facts_for
 from tests.unit.health.test_model import all_facts, evaluate
 

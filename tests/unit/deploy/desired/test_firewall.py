@@ -21,9 +21,9 @@ from fabfile.deploy.desired.firewall import (
     firewall_manifest,
     firewall_view,
 )
-from fabfile.facts.manifest import Manifest
-from fabfile.facts.model import UnmanagedChain
-from fabfile.facts.paths import (
+from fabfile.session.facts.manifest import Manifest
+from fabfile.session.facts.model import UnmanagedChain
+from fabfile.session.facts.paths import (
     FIREWALL_COEXIST_FILE,
     FIREWALL_RULES_FILE,
     FIREWALL_SCRIPT,

@@ -12,8 +12,8 @@ from fabfile.config.model.network import MeshNode, host_address
 from fabfile.config.model.secrets import KeyPair, Token
 from fabfile.deploy.desired.host import ClusterContext
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.facts.addresses import HostAddress
-from fabfile.workspace.vault.credentials import token_names
+from fabfile.session.facts.addresses import HostAddress
+from fabfile.session.workspace.vault.credentials import token_names
 from tests.support.samples.cluster import AGENTS, CLUSTER, SECRETS, bare_facts, desired_manifest
 
 RANGE = "10.64.0.0/12"  # the default range holds only 239 hosts

@@ -16,8 +16,8 @@ import pytest
 
 from fabfile.common.templates import quote_hcl, render_template
 from fabfile.config.model.cluster import Arch
-from fabfile.facts.manifest import Manifest, parse_manifest
-from fabfile.facts.paths import MANAGED_PATHS, MANAGED_UNITS
+from fabfile.session.facts.manifest import Manifest, parse_manifest
+from fabfile.session.facts.paths import MANAGED_PATHS, MANAGED_UNITS
 from tests.support.golden import GOLDEN_DIR, assert_golden_directory
 from tests.support.samples.cluster import CLUSTER, CONTEXT, VERSIONS, desired_manifest
 

@@ -10,7 +10,7 @@ import pytest
 
 from fabfile.config.model.cluster import BinarySource
 from fabfile.deploy.plan import binaries
-from fabfile.workspace.state import StateDirectory
+from fabfile.session.workspace.state import StateDirectory
 from tests.support.samples.cluster import artifact, bare_facts, desired_manifest, facts_for, make_cluster
 
 

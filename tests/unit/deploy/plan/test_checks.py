@@ -10,7 +10,6 @@ import pytest
 from fabfile.common.errors import HostError, InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Service, Services
-from fabfile.console.output import print_errors
 from fabfile.deploy.plan.checks import (
     check_admin_access,
     check_docker_installable,
@@ -22,7 +21,8 @@ from fabfile.deploy.plan.checks import (
     check_ssh_port_conflicts,
     require_reachable,
 )
-from fabfile.facts.model import Facts, UnmanagedFirewall
+from fabfile.session.console.output import print_errors
+from fabfile.session.facts.model import Facts, UnmanagedFirewall
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, PortMapping, PortProtocol
 from tests.support.refusals import refused
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, bare_facts

@@ -11,7 +11,7 @@ from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.checks import (
     hosts_without_engine,
 )
-from fabfile.facts.model import DockerState
+from fabfile.session.facts.model import DockerState
 from tests.support.samples.cluster import CLUSTER, bare_facts
 
 SERVICES_FILE = Path("/ops/services.yml")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from fabfile.artifacts.binaries import load_pins
 from fabfile.common.refusals import Refusal
 from fabfile.deploy.plan.compatibility import check_upgrade_path, upgrade_steps
+from fabfile.session.artifacts.binaries import load_pins
 from tests.support.refusals import refused
 
 RELEASED = load_pins("consul").all_versions

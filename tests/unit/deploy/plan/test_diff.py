@@ -19,8 +19,8 @@ from fabfile.deploy.plan.diff import (
     render_actions,
     summarize_host_plan,
 )
-from fabfile.facts.manifest import Account, Directory, Manifest, Unit, text_file
-from fabfile.facts.model import Facts, FirewallRulesFact
+from fabfile.session.facts.manifest import Account, Directory, Manifest, Unit, text_file
+from fabfile.session.facts.model import Facts, FirewallRulesFact
 from tests.support.samples.cluster import AGENTS, CONTEXT, SECRETS, VERSIONS, active, bare_facts, desired_manifest, facts_for
 
 NAMES = st.text("abcdefgh", min_size=1, max_size=3)

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fabfile.deploy.plan.diff import HostPlan, describe_host_plan, diff_host, render_actions, summarize_host_plan
-from fabfile.facts.manifest import File, Manifest, text_file
-from fabfile.facts.model import FileFact
+from fabfile.session.facts.manifest import File, Manifest, text_file
+from fabfile.session.facts.model import FileFact
 from tests.support.hosts.script_host import sha256_hex
 from tests.support.samples.cluster import bare_facts, desired_manifest, facts_for
 

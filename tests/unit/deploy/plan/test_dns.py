@@ -13,10 +13,10 @@ from fabfile.config.model.cluster import Host
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets, Token
 from fabfile.config.model.service import Published
 from fabfile.deploy.plan.dns import check_public_addresses, diff_records, may_adopt
-from fabfile.facts.addresses import HostAddress, public_addresses
-from fabfile.facts.paths import MANAGED_PATHS, RECORDS_SETTINGS_FILE
-from fabfile.network.checks import missing_packages
-from fabfile.workspace.vault.credentials import token_names
+from fabfile.session.facts.addresses import HostAddress, public_addresses
+from fabfile.session.facts.paths import MANAGED_PATHS, RECORDS_SETTINGS_FILE
+from fabfile.session.network.checks import missing_packages
+from fabfile.session.workspace.vault.credentials import token_names
 from nexus_agents.protocol.codec import from_data
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts

@@ -10,9 +10,9 @@ import pytest
 from fabfile.deploy.desired.host import ClusterContext
 from fabfile.deploy.plan.diff import HostPlan, UnitAction, diff_host
 from fabfile.deploy.plan.network import links_to_test, network_only_plan
-from fabfile.facts.addresses import HostAddress
-from fabfile.facts.model import Facts
-from fabfile.facts.paths import (
+from fabfile.session.facts.addresses import HostAddress
+from fabfile.session.facts.model import Facts
+from fabfile.session.facts.paths import (
     BARRIER_SOCKET,
     DELIVERY_UNIT,
     FILES_SOCKET,

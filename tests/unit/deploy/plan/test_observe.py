@@ -13,7 +13,7 @@ import pytest
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
 from fabfile.deploy.plan.observe import refuse_orphans_and_duplicates, refuse_unlisted_members
-from fabfile.ssh.fleet import Fleet
+from fabfile.session.ssh.fleet import Fleet
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, active, bare_facts, desired_manifest, facts_for
 

@@ -12,6 +12,7 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.application import with_application
 from fabfile.config.model.handover import plan_handover
 from fabfile.config.model.service import Published, Services
+from fabfile.config.placement.capacity import Workload
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan import placement
 from fabfile.deploy.plan.diff import diff_host
@@ -20,8 +21,7 @@ from fabfile.deploy.plan.model import DeployPlan
 from fabfile.deploy.plan.placement import check_placement, fit_handover
 from fabfile.deploy.plan.planner import published_after
 from fabfile.deploy.views import plan_json, plan_lines, summary_lines
-from fabfile.facts.manifest import Manifest
-from fabfile.placement.capacity import Workload
+from fabfile.session.facts.manifest import Manifest
 from nexus_agents.protocol.capacity import allocatable_mb
 from nexus_agents.protocol.network import DesiredHosts
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, as_published, bare_facts

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from fabfile.config.model.service import Services
-from fabfile.delivery.model import SourceUpload
-from fabfile.delivery.plan import DeliveryPlan, Transfer
+from fabfile.deploy.delivery.model import SourceUpload
+from fabfile.deploy.delivery.plan import DeliveryPlan, Transfer
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.views import plan_json, plan_lines

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts import agents, binaries
 from fabfile.common.errors import HostError, InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
@@ -21,10 +20,11 @@ from fabfile.deploy.plan.planner import cluster_warnings, plan_cluster
 from fabfile.deploy.plan.resolve import resolve_cluster, resolve_rollback
 from fabfile.deploy.plan.saved import manifest_input
 from fabfile.deploy.views import plan_json, plan_lines
-from fabfile.facts.identity import consul_address
-from fabfile.facts.manifest import Manifest
-from fabfile.facts.model import Facts, Route
-from fabfile.facts.paths import (
+from fabfile.session.artifacts import agents, binaries
+from fabfile.session.facts.identity import consul_address
+from fabfile.session.facts.manifest import Manifest
+from fabfile.session.facts.model import Facts, Route
+from fabfile.session.facts.paths import (
     CONSUL_CONFIG_FILE,
     DELIVERY_UNIT,
     FILES_SOCKET,
@@ -34,10 +34,10 @@ from fabfile.facts.paths import (
     MESH_UNIT,
     NETWORK_UNIT,
 )
-from fabfile.network.peers import Peer, deployed_peers
-from fabfile.network.timing import Distance
-from fabfile.workspace.state import StateDirectory
-from fabfile.workspace.vault.store import Vault
+from fabfile.session.network.peers import Peer, deployed_peers
+from fabfile.session.network.timing import Distance
+from fabfile.session.workspace.state import StateDirectory
+from fabfile.session.workspace.vault.store import Vault
 from nexus_agents.protocol.timing import LAN
 from tests.support.refusals import refused
 from tests.support.samples.cluster import AGENTS, artifact, bare_facts, facts_for, make_cluster

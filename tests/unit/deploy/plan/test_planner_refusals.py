@@ -14,9 +14,9 @@ from fabfile.config.model.service import Published
 from fabfile.deploy.plan import checks as plan_checks
 from fabfile.deploy.plan.model import Observation
 from fabfile.deploy.plan.resolve import resolve_cluster, resolve_rollback
-from fabfile.facts.manifest import Manifest, text_file
-from fabfile.workspace.state import StateDirectory
-from fabfile.workspace.vault.store import Vault
+from fabfile.session.facts.manifest import Manifest, text_file
+from fabfile.session.workspace.state import StateDirectory
+from fabfile.session.workspace.vault.store import Vault
 from tests.support.refusals import refused
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_manifest, facts_for
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from fabfile.config.model.service import Published
-from fabfile.delivery.planner import plan_delivery
-from fabfile.ssh.fleet import Fleet
+from fabfile.deploy.delivery.planner import plan_delivery
+from fabfile.session.ssh.fleet import Fleet
 from tests.support.samples.cluster import CLUSTER, bare_facts
 from tests.support.samples.plans import application_plan, parse_application
 

@@ -11,9 +11,9 @@ from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import ClusterPlan
 from fabfile.deploy.plan.summary import disruptions, host_summaries
 from fabfile.deploy.views import plan_lines, summary_lines
-from fabfile.facts.manifest import Manifest
-from fabfile.facts.model import Facts
-from fabfile.facts.paths import CONSUL_CONFIG_FILE
+from fabfile.session.facts.manifest import Manifest
+from fabfile.session.facts.model import Facts
+from fabfile.session.facts.paths import CONSUL_CONFIG_FILE
 from tests.support.samples.cluster import CLUSTER, CONTEXT, bare_facts, desired_manifest, facts_for
 from tests.support.samples.plans import cluster_plan, deploy_plan
 

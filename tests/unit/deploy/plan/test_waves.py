@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.plan.diff import HostPlan, diff_host
 from fabfile.deploy.plan.waves import Wave, plan_waves
-from fabfile.facts.manifest import Manifest, text_file
+from fabfile.session.facts.manifest import Manifest, text_file
 from tests.support.samples.cluster import bare_facts, facts_for, make_cluster
 
 DESIRED = Manifest(files=(text_file("/a", "a"),))

@@ -14,8 +14,8 @@ from fabfile.common import polling
 from fabfile.common.errors import ApplyError, HostError
 from fabfile.deploy.plan.diff import HostPlan, diff_host
 from fabfile.deploy.rollout import apply, execute
-from fabfile.facts.manifest import Manifest, Unit
-from fabfile.ssh.execute import CommandResult
+from fabfile.session.facts.manifest import Manifest, Unit
+from fabfile.session.ssh.execute import CommandResult
 from tests.support.samples.cluster import CLUSTER, bare_facts
 
 PLAN = diff_host("w1", Manifest(units=(Unit(apply._FIREWALL_UNIT, "r", "l"),)), bare_facts())

@@ -20,9 +20,9 @@ from fabfile.deploy.plan.waves import Wave
 from fabfile.deploy.rollout import execute, gates
 from fabfile.deploy.rollout.execute import _retire_orchestrator
 from fabfile.deploy.rollout.gates import WaveGates
-from fabfile.ssh.consul_http import HttpResponse
-from fabfile.ssh.execute import CommandResult
-from fabfile.ssh.remote import HostTokens
+from fabfile.session.ssh.consul_http import HttpResponse
+from fabfile.session.ssh.execute import CommandResult
+from fabfile.session.ssh.remote import HostTokens
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
 from tests.support.samples.plans import cluster_plan
 

@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 import nexus_agents
-from fabfile.consul_client.acl_policies import token_rules
-from fabfile.consul_client.snapshot_format import parse_snapshot
+from fabfile.session.consul_client.acl_policies import token_rules
+from fabfile.session.consul_client.snapshot_format import parse_snapshot
 from nexus_agents.backups.key_client import fetch_credentials
 from nexus_agents.backups.manager.agent import DestinationLoop, reconcile
 from nexus_agents.backups.manager.integrity import Jobs

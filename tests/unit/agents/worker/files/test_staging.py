@@ -12,7 +12,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.services import parser
-from fabfile.delivery.file_contents import service_files_of, with_secret_digests
+from fabfile.deploy.delivery.file_contents import service_files_of, with_secret_digests
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.service_files import SERVICES_DIR

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.doctor.diagnose import diagnose
-from fabfile.doctor.model import Diagnostics
 from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth
+from fabfile.observe.doctor.diagnose import diagnose
+from fabfile.observe.doctor.model import Diagnostics
 from nexus_agents.alerts.rules import _crash_condition
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.reports import InstanceReport, InstanceState

@@ -15,7 +15,7 @@ from voluptuous import Invalid, MultipleInvalid
 from fabfile.config.services.keys import process
 from fabfile.config.yaml import validators
 from fabfile.config.yaml.validators import validate_user_name as user_name
-from fabfile.facts.paths import STOP_INSTANCE_SCRIPT
+from fabfile.session.facts.paths import STOP_INSTANCE_SCRIPT
 from nexus_agents.common import docker_api
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import (

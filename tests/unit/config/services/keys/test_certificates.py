@@ -21,8 +21,8 @@ from fabfile.config.services.keys.certificates import (
 )
 from fabfile.config.services.keys.secrets import check_service_secrets, services_by_secret
 from fabfile.config.services.parser import parse_services
-from fabfile.workspace.vault import pki
-from fabfile.workspace.vault.service_secrets import require_secrets
+from fabfile.session.workspace.vault import pki
+from fabfile.session.workspace.vault.service_secrets import require_secrets
 from nexus_agents.balancer.caddy import config
 from tests.support.samples.cluster import CLUSTER
 

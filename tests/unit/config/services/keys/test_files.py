@@ -14,7 +14,7 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.service import Services
 from fabfile.config.services import parser
 from fabfile.config.services.keys.files import MAX_FILE_BYTES, MAX_FILES
-from fabfile.workspace.services_file import parse_services_text
+from fabfile.session.workspace.services_file import parse_services_text
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.spec import FileMount
 

@@ -11,7 +11,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.service import Services, desired_routes
 from fabfile.config.services.parser import parse_services
-from fabfile.workspace.vault import pki
+from fabfile.session.workspace.vault import pki
 from nexus_agents.protocol.codec import to_data
 
 AUTHORITY = pki.create_authority("test")

@@ -10,7 +10,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.service import desired_routes, desired_services
 from fabfile.config.services.keys.secrets import check_service_secrets, services_by_secret
-from fabfile.delivery.file_contents import with_secret_digests
+from fabfile.deploy.delivery.file_contents import with_secret_digests
 from nexus_agents.protocol.codec import decode, encode, to_data
 from nexus_agents.protocol.spec import ServiceSpec
 

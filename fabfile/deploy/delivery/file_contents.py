@@ -1,0 +1,101 @@
+"""Build the content of the secrets files, registry logins and certificates that services need on hosts.
+
+Specs and routes contain only the digests of these files. A file with secrets includes a salt that is derived from the
+cluster's key and from the file's own values. Its digest reveals nothing, not even to a worker that has other files.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+
+from nexus_agents.protocol.images import docker_auth_key, image_registry
+from nexus_agents.protocol.service_files import (
+    CERTIFICATES_DIR,
+    SERVICES_DIR,
+    certificate_name,
+    file_digest,
+    login_name,
+    project_file_name,
+    secrets_name,
+)
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ...config.model.cluster import RegistryLogin
+from ...config.model.routes import CustomCertificate, ServiceRoute
+from ...config.model.secrets import Secrets, ServiceSecrets
+from ...config.model.service import Service, Services
+from ...config.services.keys.secrets import check_service_secrets, instance_secret_names
+from ...session.facts.service_files import ServiceFile
+from ...session.workspace.vault.credentials import with_password_hashes
+
+
+def with_secret_digests(services: Services, secrets: Secrets) -> Services:
+    """Add the digests of secrets and certificates, and the password hashes. Changing a secret creates a new revision.
+
+    Raises:
+        InputError: A secret is not set.
+    """
+    check_service_secrets(services, secrets)
+    if secrets.services is None:
+        return services
+    stored = secrets.services
+
+    def with_digests(service: Service) -> Service:
+        def with_certificate(route: ServiceRoute) -> ServiceRoute:
+            digest = file_digest(_certificate(service, route.tls, stored)) if route.tls else ""
+            return replace(route, custom_certificate=digest)
+
+        digest = file_digest(_secret_values(service, stored)) if instance_secret_names(service) else ""
+        return with_password_hashes(replace(service, secrets_digest=digest), stored).map_routes(with_certificate)
+
+    return replace(services, entries=tuple(map(with_digests, services)))
+
+
+def service_files_of(services: Services, secrets: Secrets) -> dict[str, bytes]:
+    """Return the secrets, project files and certificates of the result of `with_secret_digests`, by path on a host."""
+    contents, stored = {}, secrets.services
+    for service in services:
+        directory = f"{SERVICES_DIR}/{service.app}"
+        for file in (file for file in service.files if file.sha256 in services.contents):  # Consul has the others
+            contents[f"{directory}/{project_file_name(service.name, file.sha256)}"] = services.contents[file.sha256]
+        if stored and service.secrets_digest:
+            contents[f"{directory}/{secrets_name(service.name, service.secrets_digest)}"] = _secret_values(service, stored)
+        for route in service.all_routes:
+            if stored and route.tls:
+                name = certificate_name(route.domain, route.custom_certificate)
+                contents[f"{CERTIFICATES_DIR}/{service.app}/{name}"] = _certificate(service, route.tls, stored)
+    return contents
+
+
+def login_files(
+    specs: Iterable[ServiceSpec], registries: Mapping[str, RegistryLogin], stored: ServiceSecrets | None
+) -> Iterator[ServiceFile]:
+    """Yield a file in the format of the Docker client for each application and each registry that it pulls from."""
+    used = {(spec.app, image_registry(image)) for spec in specs for image in (spec.image, spec.release_image) if image}
+    for app, name in sorted(used):
+        if stored and (login := registries.get(name)) and login.password in stored.values:
+            auth = base64.b64encode(f"{login.username}:{stored.values[login.password].value}".encode()).decode()
+            content = _salted({"auths": {docker_auth_key(name): {"auth": auth}}}, app, stored)
+            path = f"{SERVICES_DIR}/{app}/{login_name(docker_auth_key(name))}"
+            yield ServiceFile(path, file_digest(content), f"login for {name}", content=content)
+
+
+def _secret_values(service: Service, stored: ServiceSecrets) -> bytes:
+    own = stored.for_app(service.app).values
+    return _salted({"values": {n: own[n].value for n in instance_secret_names(service)}}, service.name, stored)
+
+
+def _salted(data: Mapping[str, object], owner: str, stored: ServiceSecrets) -> bytes:
+    """Return the data as JSON with a salt. The salt depends on the owner, which hides who shares a password."""
+    salt = hmac.new(bytes.fromhex(stored.key), json.dumps([owner, data], sort_keys=True).encode(), hashlib.sha256)
+    return json.dumps({**data, "salt": salt.hexdigest()}, sort_keys=True).encode() + b"\n"
+
+
+def _certificate(service: Service, tls: CustomCertificate, stored: ServiceSecrets) -> bytes:
+    """A certificate and its key share one file, because they must change together."""
+    return f"{tls.chain.strip()}\n{stored.for_app(service.app).values[tls.key].value.strip()}\n".encode()

@@ -1,0 +1,136 @@
+"""Build the release of an application: the final form of its services, and the origins of their artifacts."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
+from nexus_agents.protocol.spec import FileMount, content_hash
+
+from ...common.formatting import Reporter
+from ...common.resources import REMOTE_DIR
+from ...config.model import postgres
+from ...config.model.image import ResolvedImages
+from ...config.model.secrets import Secrets
+from ...config.model.service import Published, Service, Services
+from ...config.services.shared_releases import shares_code
+from ...session.facts.model import Facts
+from ...session.ssh.fleet import Fleet
+from .build_sources import build_and_pack_sources
+from .file_contents import with_secret_digests
+from .model import eligible_hosts, with_rolled_back_versions
+from .registry_images import with_registry_architectures
+from .resolve_images import resolve_service_images
+from .source_variants import build_source_variants
+from .tags import pin_tags, without_rejected_digests
+from .variants import Variants, images_of
+
+_SERVER_SCRIPTS = {"server.sh": "nexus-postgres-{}.sh", "backup.sh": "nexus-postgres-backup-{}.sh"}  # with the recipe
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """What a deploy delivers and publishes. Only `build_release` creates one.
+
+    Attributes:
+        services: Their specs and routes are final, and have the digest of each artifact.
+        images: Where each image comes from. Sources and static files are in this machine's cache, under their digests.
+        unresolved_tags: The images of registries that no worker can look up until it has Docker.
+    """
+
+    services: Services
+    images: ResolvedImages = field(default_factory=ResolvedImages)
+    unresolved_tags: frozenset[str] = frozenset()
+
+    def with_build_digests(self, digests: Variants) -> Release:
+        """Record the content digests of builds on workers, given by build and architecture. No revision changes."""
+
+        def record(service: Service) -> Service:
+            builds = (build for by_arch in service.variants.values() for build in by_arch.values())
+            own = {build: digests[build] for build in builds if build in digests}
+            return replace(service, build_digests={**service.build_digests, **own}) if own else service
+
+        return replace(self, services=replace(self.services, entries=tuple(map(record, self.services))))
+
+
+def build_release(
+    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets, report: Reporter
+) -> Release:
+    """Build the sources and images of services.yml, pin its tags, and apply the rollbacks. Changes no host.
+
+    Raises:
+        NexusError: A build fails, or an image or a secret is not found.
+    """
+    packed = build_and_pack_sources(fleet.cluster, services, report)
+    with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
+    accepted = without_rejected_digests(published, services)
+    with_images, images = resolve_service_images(fleet, with_sources, facts, accepted, report)
+    for service in with_images:
+        kept = accepted.services.get(service.name)
+        if kept and kept != published.services[service.name] and kept.image == service.image:
+            report(f"{service.name}: keeping the previous image, because the newer one was rejected; --pull retries the tag")
+    with_scripts = with_server_scripts(with_images, accepted)
+    final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_scripts), secrets), published)
+    release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))
+    specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
+    return release.with_build_digests({build: digests for spec in specs for build, digests in spec.build_digests.items()})
+
+
+def with_server_scripts(services: Services, published: Published) -> Services:
+    """Mount the scripts of each single PostgreSQL server.
+
+    A deployed server keeps its own until its image or recipe changes, so that upgrading Nexus Ops does not restart it.
+    """
+    if not any(service.postgres for service in services):
+        return services
+    scripts = {name: (REMOTE_DIR / postgres.SOURCES / name).read_bytes() for name in _SERVER_SCRIPTS}
+    digests = {name: hashlib.sha256(content).hexdigest() for name, content in scripts.items()}
+
+    def mount(service: Service) -> Service:
+        deployed, recipe = published.services.get(service.name), postgres.recipe_of(service)
+        current = [
+            FileMount(source=source.format(recipe), target=f"{postgres.PROGRAMS}/{name}", sha256=digests[name])
+            for name, source in _SERVER_SCRIPTS.items()
+        ]
+        files = deployed.files if deployed and deployed.image == service.image else ()
+        retained = [file for file in files if any(file.source == script.source for script in current)]
+        return replace(service, files=(*service.files, *(retained or current)))
+
+    entries = tuple(mount(service) if service.postgres else service for service in services)
+    return replace(services, entries=entries, contents={**services.contents, **{digests[n]: scripts[n] for n in scripts}})
+
+
+def _with_shared_builds(services: Services) -> Services:
+    """Link the services that run different targets of one build, so that the primary reverts them together."""
+    built = [service for service in services if service.image_build and not service.source]
+
+    def link(service: Service) -> Service:
+        tags = {str(other.image).rpartition(":")[2] for other in built if shares_code(service, other)}
+        return replace(service, shared_build=content_hash(sorted(tags))[:32]) if len(tags) > 1 else service
+
+    return replace(services, entries=tuple(map(link, services)))
+
+
+def _find_unresolved_tags(
+    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published
+) -> frozenset[str]:
+    with_docker = {name: fact for name, fact in facts.items() if fact.docker == "ready"}
+    waiting = (s for s in services if not eligible_hosts(s, fleet.cluster.hosts, with_docker, published))
+    return frozenset(image for s in waiting for image in images_of(s) if not image.startswith(f"{LOCAL_IMAGE_REGISTRY}/"))
+
+
+def resolve_remaining_tags(
+    fleet: Fleet, release: Release, facts: Mapping[str, Facts], docker_installs: Collection[str], report: Reporter
+) -> Release:
+    """Look up the `unresolved_tags` before publishing. Otherwise the next deploy would, and restart the services.
+
+    Args:
+        docker_installs: The hosts that have received Docker since `facts` were gathered.
+    """
+    if not (release.unresolved_tags and docker_installs):
+        return release
+    pinned, _ = pin_tags(fleet, release.services, facts, Published(), report, docker_installs)
+    final = with_registry_architectures(fleet, pinned, facts, Published(), report, docker_installs)
+    return replace(release, services=final, unresolved_tags=frozenset())

@@ -1,0 +1,1 @@
+"""Find out what is wrong: alerts, logs, metrics, diagnostics and the dashboard."""

@@ -1,0 +1,1 @@
+"""Change what runs: hosts, services, applications and the cluster as a whole."""

@@ -1,0 +1,67 @@
+"""Upgrade Consul or Caddy: check the version, update hosts.yml and deploy."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+from dataclasses import replace
+
+from ...config.model.cluster import BinarySource, Cluster, Host
+from ...deploy.data_risks import refuse_outdated_hosts
+from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy
+from ...deploy.plan.compatibility import check_consul_version_change
+from ...deploy.plan.observe import probe_hosts
+from ...health.queries import fetch_consul_versions, manager_remotes
+from ...session.artifacts import binaries
+from ...session.artifacts.model import ConfigurableProgram
+from ...session.console.output import print_message
+from ...session.ssh.fleet import Fleet
+from ...session.workspace.editing import read_config_text
+from ...session.workspace.hosts_file import set_binary, with_binary
+
+
+def check_upgrade(
+    cluster: Cluster, program: ConfigurableProgram, desired: BinarySource, hosts: Collection[Host]
+) -> BinarySource:
+    """Validate an upgrade and return the source to write to hosts.yml, with the version filled in for a local file.
+
+    Raises:
+        RefusedError: Consul cannot move to this version in one step.
+    """
+    with Fleet(cluster) as fleet:
+        if desired.file:
+            facts, _ = probe_hosts(fleet, hosts)
+            arches = sorted({arch for host in hosts if (arch := facts[host.name].arch)})
+            builds = binaries.resolve_binaries(program, desired, arches, binaries.cache_dir(os.environ), None, print_message)
+            desired = replace(desired, version=".".join(map(str, next(iter(builds.values())).version)))
+        # Fail now if hosts.yml cannot be edited.
+        with_binary(read_config_text(cluster.source, ""), cluster.source, program, desired)
+        if program == "consul" and desired.version:
+            running = fetch_consul_versions(manager_remotes(fleet))
+            servers = [host.name for host in cluster.hosts_with_role("manager")]
+            # Check this before downloading a release.
+            check_consul_version_change(running, servers, desired.version, binaries.load_pins(program).all_versions)
+    return desired
+
+
+def run_upgrade(
+    cluster: Cluster,
+    program: ConfigurableProgram,
+    desired: BinarySource,
+    hosts: tuple[Host, ...],
+    yes: bool,
+) -> None:
+    """Deploy the new version. hosts.yml is updated on confirmation, so any later deploy completes an interrupted upgrade."""
+    refuse_outdated_hosts(cluster)
+    upgraded = replace(
+        cluster.with_binary(program, desired), text=with_binary(cluster.text, cluster.source, program, desired)
+    )
+    request = DeployRequest(command=f"upgrade {program} {desired.version}", hosts=hosts, yes=yes)
+    with Fleet(upgraded) as fleet:
+        plan = prepare_deploy(fleet, request)
+        if program == "consul" and plan.hosts:  # a resumed upgrade gets a snapshot too
+            plan = replace(plan, hosts=replace(plan.hosts, starts_upgrade=True))
+        confirm_deploy(fleet, plan, request)
+        set_binary(cluster.source, program, desired)
+        print_message(f"{cluster.source.name} now specifies {program} {desired.version}")
+        apply_deploy(fleet, plan, request)

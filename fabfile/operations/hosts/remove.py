@@ -1,0 +1,392 @@
+"""Remove a host from the cluster: drain it, take it out of Consul without losing the quorum, and clean it.
+
+Every step is safe to repeat, so an interrupted removal can be resumed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.hosts import DrainPurpose
+
+from ...common.errors import HostError, HostKeyError, RefusedError
+from ...common.formatting import Reporter
+from ...common.polling import Attempts
+from ...common.refusals import Refusal
+from ...config.model.cluster import Host
+from ...config.model.postgres import find_databases
+from ...config.model.service import Published
+from ...config.placement.capacity import Workload, movable_standbys
+from ...config.placement.outages import predict_drain
+from ...deploy.agent_versions import require_supported_cluster
+from ...deploy.rollout import gates
+from ...health.newest_data import find_newer_backups
+from ...health.postgres.status import replicated_databases
+from ...health.queries import fetch_backup_health, fetch_services_health, manager_remotes
+from ...session.console.output import print_message
+from ...session.consul_client import lock
+from ...session.consul_client.api import Consul, member_liveness, query_first_server
+from ...session.consul_client.kv import KvStore
+from ...session.consul_client.published_services import publish_hosts, read_published_hosts, read_published_services
+from ...session.facts.identity import read_identities
+from ...session.facts.managers import running_managers
+from ...session.ssh.errors import command_error
+from ...session.ssh.fleet import Fleet
+from ...session.ssh.remote import Remote
+from ...session.state.operations import retain_managers
+from ...session.workspace.editing import read_config_text
+from ...session.workspace.hosts_file import find_host_entry
+from ...session.workspace.state import StateDirectory
+from ...session.workspace.vault.credentials import token_names
+from ...session.workspace.vault.storage import enable_cache
+from ...storage.volumes.model import named_volumes
+from ...storage.volumes.standby.hosts import fetch_images
+from ...storage.volumes.standby.move import copy_times
+from ...storage.volumes.store import PlacementStore
+from . import drain as hosts_drain
+from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_removal, replacement_drain_reason
+from .clean import clean_host, undo_faults
+from .drain import evacuate
+from .maintenance.checks import broken_elsewhere
+from .standbys import move_to_standbys
+
+_AGENT_NAMES = (
+    "nexus-orchestrator",
+    "nexus-worker",
+    "nexus-balancer",
+    "nexus-router",
+    "nexus-delivery",
+    "nexus-alerts",
+    "nexus-records",
+    "nexus-backup-server",
+    "nexus-backup-manager",
+    "nexus-backup-scheduler",
+    "nexus-metrics",
+)
+_LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
+# Each prefix is followed by HOST/.
+_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.BACKUP_REPORTS, keys.STANDBY_REPORTS)
+
+
+def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
+    """Query all hosts and Consul for the state that the removal depends on. See `Removal` for the arguments.
+
+    Raises:
+        HostError: No manager is reachable.
+    """
+    facts, errors = fleet.probe()
+    require_supported_cluster(fleet, facts, leaving=host.name)
+    ssh_error = next((error.short_reason for error in errors if error.host == host.name), "")
+    servers = fleet.select(running_managers(fleet.cluster, facts))
+    specs = (read_published_services(servers) or Published()).services.values()
+    databases = tuple(d for d in find_databases(specs).values() if d.layout and host.name in d.layout.hosts)
+    health = fetch_services_health(servers)
+    moving = () if dead or ssh_error else movable_standbys(health.workload, {host.name}).values()
+    elsewhere = {*(database.volume for database in databases), *(name for record in moving for name in record.volumes)}
+    volumes = {
+        placement.name: tuple(sorted(spec.name for spec in specs if placement.name in named_volumes(spec)))
+        for placement in PlacementStore(servers).all().values()
+        if placement.host == host.name and placement.name not in elsewhere
+    }
+    drained = hosts_drain.drain_state(health, host.name)
+    identity = read_identities(facts).get(host.name)
+    identity_matches = (
+        identity is not None
+        and identity.id == StateDirectory(fleet.cluster.state).cluster_id
+        and identity.host in ("", host.name)
+    )
+    key_changed = any(isinstance(error, HostKeyError) for error in errors if error.host == host.name)
+    unmoved = {spec.name for spec in specs if spec.group or spec.replicas.all}
+    return Removal(
+        fleet.cluster,
+        host,
+        dead,
+        ssh_error,
+        query_first_server(servers, member_liveness).get(host.name),
+        gates.fetch_stable_quorum(servers),
+        volumes,
+        leave_volumes,
+        tuple(s.name for s in health.services if s.name not in unmoved and any(i.host == host.name for i in s.instances)),
+        key_changed or (host.name in facts and not identity_matches),
+        drained.replacement_address if drained else None,
+        command,
+        tuple(sorted({name for spec in specs for name in named_volumes(spec, "per-host")}))
+        if host.has_role("worker")
+        else (),
+        outage=predict_drain(health.workload, host.name),
+        workload=health.workload,
+        broken=broken_elsewhere(health.services, host.name),
+        databases=databases,
+        leaderless=frozenset(name for name, d in replicated_databases(health).items() if d.is_down_for_lack_of_members),
+        newer_backups=_fetch_newer_backups(fleet, servers, health.workload, host.name, volumes),
+    )
+
+
+def _fetch_newer_backups(
+    fleet: Fleet, servers: Sequence[Remote], workload: Workload, host: str, volumes: Collection[str]
+) -> frozenset[str]:
+    """Return the standby volumes among the host's `volumes` that have a newer backup than the standby's copy."""
+    copied_at: dict[str, float] = {}
+    for app, record in workload.standbys.items():
+        if record.standby in workload.live_hosts and (names := [name for name in record.volumes if name in volumes]):
+            standby = (remote for remote in fleet if remote.host.name == record.standby)
+            for image in fetch_images(standby, app, names).values():  # if it is unreachable, its copy may be newer
+                copied_at |= copy_times(image, names)
+    backups = fetch_backup_health(servers) if copied_at else None
+    return frozenset(find_newer_backups(fleet.cluster, backups, host, copied_at))
+
+
+def show_removal(removal: Removal) -> None:
+    """Print the effects of the removal."""
+    host, source = removal.host, removal.cluster.source
+    print_message(f"removing {host.name} ({host.ssh}: {', '.join(host.roles)}) from {removal.cluster.name}:")
+    tokens = token_names(host, removal.cluster)
+    for topic, effect in describe_removal(removal, find_host_entry(read_config_text(source, ""), host.name), tokens):
+        print_message(f"  {topic:<9} {effect}")
+
+
+def remove_from_cluster(
+    fleet: Fleet, removal: Removal, allow_downtime: bool, replacement_address: str | None = None
+) -> None:
+    """Drain the host, remove it from Consul, and clean it. Safe to re-run if interrupted.
+
+    Args:
+        replacement_address: The address of the machine that takes over the host's name, if any.
+    """
+    enable_cache(fleet.cluster.state)  # the host may have the only current copy
+    is_replaced = bool(replacement_address)
+    reason = replacement_drain_reason(replacement_address) if replacement_address else REMOVAL_DRAIN_REASON
+    purpose = DrainPurpose.REPLACE if is_replaced else DrainPurpose.REMOVE
+    name, command = removal.host.name, removal.arguments
+    others = fleet.select(h for h in fleet.cluster.hosts_with_role("manager") if h != removal.host)
+    drain = partial(hosts_drain.drain_host, fleet, name, reason, purpose=purpose, replacement_address=replacement_address)
+    drain(allow_downtime or removal.dead)
+    if removal.dead:
+        addresses = StateDirectory(fleet.cluster.state).addresses().get(name)
+        with lock.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead", print_message):
+            remove_dead_member(name, (addresses.cluster,) if addresses else (), others, is_replaced)
+        _release_state(fleet, removal)
+        return
+    if removal.workload.standbys:
+        _move_standby_volumes(fleet, removal, others)
+    state, primary = evacuate(fleet, removal.host)
+    if state.remaining and {service.name for service in state.remaining} <= {
+        user for users in removal.volumes.values() for user in users
+    }:
+        drain(True)  # the remaining services are tied to volumes that the operator agreed to leave behind
+        state, primary = evacuate(fleet, removal.host)
+    if state.remaining or primary:
+        remaining = "; ".join(
+            [*(f"{service.name}: {service.reason}" for service in state.remaining), *([primary] if primary else [])]
+        )
+        hint = f"--allow-downtime stops services that cannot move; to keep the host: inv host.undrain {name}"
+        raise RefusedError(Refusal.HOST_HAS_SERVICES, f"{name} is drained but not empty: {remaining}", hint)
+    remote = fleet[name]
+    with lock.cluster_lock([*_hosts_that_run_commands(others), remote], command, print_message):
+        # another manager may have died during the drain
+        check_removal(replace(removal, quorum=gates.fetch_stable_quorum(others)))
+        cluster_id = StateDirectory(fleet.cluster.state).cluster_id or ""
+        undo_faults(remote, cluster_id)  # some faults can only be undone while the host's Consul agent runs
+        leave_consul(remote, others, lambda text: print_message(f"{name}: {text}"), is_replaced)
+        cleaned = clean_host(remote, cluster_id, on_step=lambda text: print_message(f"{name}: {text}"))
+    _release_state(fleet, removal)
+    for line in cleaned.leftovers:
+        print_message(f"{name}: not removed: {line}")
+
+
+def _move_standby_volumes(fleet: Fleet, removal: Removal, others: Sequence[Remote]) -> None:
+    """Move the host's standby volumes to their standby hosts.
+
+    Raises RefusedError if a volume stays on the host, and the operator has not agreed to leave it behind.
+    """
+    name = removal.host.name
+    move_to_standbys(fleet, name, removal.arguments, allow_downtime=False)
+    placed = {placement.name for placement in PlacementStore(others).all().values() if placement.host == name}
+    with_standby = {volume for record in removal.workload.standbys.values() for volume in record.volumes}
+    if unmoved := sorted(placed & (with_standby - removal.volumes.keys())):  # their standby has become unavailable
+        problem = f"{name} still has the data of {', '.join(unmoved)}"
+        raise RefusedError(Refusal.HOST_HAS_VOLUMES, problem, "inv volume.list; then run the command again")
+
+
+def _release_state(fleet: Fleet, removal: Removal) -> None:
+    if removal.host.has_role("manager") and (quorum := removal.quorum):
+        retain_managers(fleet.cluster, {*quorum.healthy, *quorum.unhealthy} - {removal.host.name})
+
+
+def _hosts_that_run_commands(remotes: list[Remote]) -> list[Remote]:
+    """Return the hosts on which a command succeeds as root, so that the cluster lock can be taken there."""
+
+    def runs_commands(remote: Remote) -> bool:
+        try:
+            return remote.run(["true"], repeat=True).code == 0
+        except HostError:
+            return False
+
+    return [remote for remote in remotes if runs_commands(remote)]
+
+
+def fetch_membership(fleet: Fleet, name: str) -> tuple[bool | None, DrainPurpose | None]:
+    """Return whether the host is alive (None if not a member), and the purpose of its drain (None if not drained)."""
+    servers = manager_remotes(fleet)
+    drained = hosts_drain.drain_state(fetch_services_health(servers), name)
+    return query_first_server(servers, member_liveness).get(name), drained.purpose if drained else None
+
+
+def purge_host(fleet: Fleet, name: str) -> None:
+    """Delete the host's member entry and keys from Consul."""
+    servers = manager_remotes(fleet)
+    prune_member(name, servers)
+    delete_host_keys(name, servers)
+
+
+def leave_consul(remote: Remote, others: Sequence[Remote], report: Reporter, is_replaced: bool = False) -> None:
+    """Make the host leave Consul gracefully.
+
+    Args:
+        others: The remaining managers.
+        is_replaced: Whether another machine takes over the host's name.
+
+    Raises:
+        HostError: Consul cannot be stopped on the host, or the other servers still list it.
+    """
+    if _has_managed_consul(remote):
+        _leave_gracefully(remote, others, report)
+    _finish_leaving(remote.host.name, others, is_replaced)
+
+
+def _has_managed_consul(remote: Remote) -> bool:
+    """Return whether consul.service is managed by Nexus Ops. An earlier run may have restored the host's original unit."""
+    return remote.run(["grep", "-qs", "Nexus Ops", "/etc/systemd/system/consul.service"]).code == 0
+
+
+def _leave_gracefully(remote: Remote, others: Sequence[Remote], report: Reporter) -> None:
+    """Stop the agents and then Consul, which they need to release the leader lock."""
+    remote.run(["systemctl", "stop", *(f"{agent}.service" for agent in _AGENT_NAMES)])  # not every host has all of them
+    if remote.host.has_role("manager"):
+        transfer_leadership(remote, others, report)
+    report("leaving Consul")
+    with suppress(HostError):  # Consul is not running, or takes longer to leave than the request timeout
+        Consul(remote).request("PUT", "/v1/agent/leave")
+    stopped = remote.run(["systemctl", "disable", "--now", "consul.service"])  # otherwise it restarts and rejoins
+    if stopped.code != 0:
+        raise command_error(remote.host, stopped)
+
+
+def _finish_leaving(name: str, others: Sequence[Remote], is_replaced: bool) -> None:
+    """Prune the member unless its name is about to be reused, wait until it is removed, and unpublish the host.
+
+    Consul treats a node with a recently pruned name as leaving, which delays a new server's vote by up to a minute
+    (measured on 1.8.7).
+    """
+    if not is_replaced:
+        prune_member(name, others)
+    wait_until_removed(name, others)
+    # The primary then clears its assignments. A new machine with its name would inherit them, and repeat a job run.
+    if (published := read_published_hosts(others)) and name in published.hosts:
+        publish_hosts(others, replace(published, hosts={n: host for n, host in published.hosts.items() if n != name}))
+
+
+def transfer_leadership(remote: Remote, others: Sequence[Remote], report: Reporter) -> None:
+    """Transfer Raft leadership away from the host. This needs Consul 1.14; older versions hold an election on leave."""
+
+    def is_leader(consul: Consul) -> bool:
+        servers = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
+        return any(server["Leader"] and server["Node"] == remote.host.name for server in servers)
+
+    with suppress(HostError):
+        if not query_first_server(others, is_leader):
+            return
+        Consul(remote).request("POST", "/v1/operator/raft/transfer-leader")
+        for _ in Attempts(_LEADER_TRANSFER_TIMEOUT, 0.2):
+            if not query_first_server(others, is_leader):
+                break
+        report("Raft leadership transferred")
+
+
+def remove_dead_member(name: str, addresses: Sequence[str], others: Sequence[Remote], is_replaced: bool = False) -> None:
+    """Remove a permanently lost host from the Raft configuration and the gossip pool.
+
+    Args:
+        addresses: The host's last known addresses.
+        others: The remaining managers.
+        is_replaced: Whether another machine takes over the host's name.
+    """
+
+    _deregister(name, addresses, others)
+    _finish_leaving(name, others, is_replaced)
+
+
+def _deregister(name: str, addresses: Sequence[str], others: Sequence[Remote]) -> None:
+    """Remove the host from the Raft configuration and the catalog. Idempotent."""
+
+    def drop(consul: Consul) -> bool:
+        for server in consul.request("GET", "/v1/operator/raft/configuration")["Servers"]:
+            if server["Node"] == name or str(server["Address"]).rpartition(":")[0] in addresses:
+                consul.request("DELETE", f"/v1/operator/raft/peer?id={server['ID']}")
+        consul.request("PUT", "/v1/catalog/deregister", {"Node": name})
+        return True
+
+    query_first_server(others, drop)
+
+
+def prune_member(name: str, others: Sequence[Remote]) -> None:
+    """Remove the host from the member list, where it would otherwise stay for three days. Ignores an unknown name."""
+    for remote in others:
+        with suppress(HostError):
+            Consul(remote).request("PUT", f"/v1/agent/force-leave/{name}?prune")
+            return
+
+
+def wait_until_removed(name: str, others: Sequence[Remote]) -> None:
+    """Wait until the host is out of the Raft configuration and the catalog, and the remaining managers have a quorum.
+
+    The host is also deregistered here: a server whose agent was already stopped cannot leave, and would remain a peer.
+    """
+    for _ in Attempts(gates.HEALTHY_TIMEOUT, 0.3):
+        if not (reason := _removal_pending_reason(name, others)):
+            return
+        with suppress(HostError):  # a leader election is in progress
+            _deregister(name, (), others)
+    raise HostError(name, f"{reason} after {gates.HEALTHY_TIMEOUT:.0f} s", "inv status; then run the command again")
+
+
+def _removal_pending_reason(name: str, others: Sequence[Remote]) -> str:
+    """Return why the removal is not complete yet, or "" if it is."""
+
+    def still_listed(consul: Consul) -> str:
+        if any(server["Node"] == name for server in consul.request("GET", "/v1/operator/raft/configuration")["Servers"]):
+            return "it is still in the Raft quorum"
+        in_catalog = any(node["Node"] == name for node in consul.request("GET", "/v1/catalog/nodes"))
+        return "it is still in the catalog" if in_catalog else ""
+
+    try:
+        if reason := query_first_server(others, still_listed):
+            return reason
+    except HostError as error:  # a leader election is in progress
+        return error.first_line
+    quorum = gates.fetch_stable_quorum(others)
+    if quorum is None or len(quorum.healthy) < quorum.majority:
+        return "the remaining managers have no majority"
+    return ""
+
+
+def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
+    """Delete the host's keys from the KV store, so that its name can be reused.
+
+    A volume that is left behind keeps its marker, so that a new machine with this name does not start it empty.
+    """
+    left_behind = [placement.name for placement in PlacementStore(others).all().values() if placement.host == name]
+    store = KvStore(others)
+    store.delete(keys.health_key(name))
+    for prefix in _HOST_KEY_PREFIXES:
+        store.delete_prefix(f"{prefix}{name}/")
+    store.delete(keys.metrics_key(name))
+    store.delete(keys.delivery_report_key(name))  # the primary deletes its needs
+    store.delete(keys.RESPONSES + name)
+    for volume in left_behind:
+        store.put(keys.volume_marker_key(name, volume), True)
+    store.delete_prefix(f"{keys.HOST_REQUESTS}{name}/")  # last, because the drain marks the removal as unfinished

@@ -1,0 +1,84 @@
+"""Move standby volumes off a drained host, and wait for the host's copies to catch up after it returns."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from ...common.errors import HostError, RefusedError
+from ...common.formatting import format_seconds
+from ...common.refusals import Refusal
+from ...config.placement.capacity import Workload, movable_standbys
+from ...health.queries import fetch_services_health, manager_remotes
+from ...health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
+from ...session.console.output import print_message
+from ...session.ssh.fleet import Fleet
+from ...storage.volumes.model import VolumeSurvey
+from ...storage.volumes.standby.move import MoveKind, apply_standby_move, plan_standby_move
+from ...storage.volumes.standby.operations import StandbyVolumes
+
+
+def move_to_standbys(fleet: Fleet, host: str, command: str, *, allow_downtime: bool) -> None:
+    """Move the standby volumes that are active on the host to their standby hosts, by swapping the hosts' roles.
+
+    An application is skipped if its standby host cannot run its services.
+
+    Args:
+        allow_downtime: Only warn if a move fails. The services that use those volumes then stop with the host.
+
+    Raises:
+        RefusedError: A move failed. The volumes of that application have not moved.
+    """
+    workload = fetch_services_health(manager_remotes(fleet)).workload
+    for app, record in movable_standbys(workload, {host}).items():
+        volumes = _open(fleet, workload, app, command)
+        try:
+            move = plan_standby_move(volumes.fetch_state(workload, record.hosts), record.standby)
+            if move.kind is not MoveKind.SWAP:
+                raise HostError(host, "it does not have the current data", "inv volume.list")
+            print_message(f"{host}: moving {', '.join(record.volumes)} to {record.standby}")
+            stopped_at = apply_standby_move(volumes, move)
+        except (HostError, RefusedError) as error:
+            problem = f"{', '.join(record.volumes)} cannot move to {record.standby}: {error.first_line}"
+            if not allow_downtime:
+                raise RefusedError(Refusal.HOST_HAS_VOLUMES, problem, error.hint) from error
+            print_message(f"warning: {problem}")
+        else:
+            _wait_for_services(volumes, record.volumes, stopped_at or time.monotonic())
+
+
+def _wait_for_services(volumes: StandbyVolumes, names: tuple[str, ...], stopped_at: float) -> None:
+    """Wait for the moved services. A service that is not ready only causes a warning: it may have been broken before."""
+    if not (services := volumes.survey.services_of_all(names)):
+        return
+    timeout = SERVICE_READY_TIMEOUT + max(map(volumes.survey.start_period, names))
+    if wait_until_converged(volumes.fleet, set(services), timeout, lambda _: None, lambda _: True):
+        print_message(f"{', '.join(services)}: ready after {format_seconds(time.monotonic() - stopped_at)}")
+    else:
+        print_message(f"warning: {', '.join(services)} did not become ready; see inv service.list")
+
+
+def wait_for_standbys(fleet: Fleet, host: str, command: str, *, allow_downtime: bool) -> None:
+    """Wait until the host has a current copy of all volumes for which it is the standby.
+
+    Raises:
+        HostError: A copy makes no progress, and downtime is not allowed.
+    """
+    for volumes in _standbys_on(fleet, host, command):
+        if allow_downtime:
+            volumes.warn_unless_current()
+        else:
+            volumes.wait_until_current()
+
+
+def _standbys_on(fleet: Fleet, host: str, command: str) -> Iterator[StandbyVolumes]:
+    workload = fetch_services_health(manager_remotes(fleet)).workload
+    for app, record in workload.standbys.items():
+        if record.standby == host and record.active in fleet.remotes:
+            yield _open(fleet, workload, app, command)
+
+
+def _open(fleet: Fleet, workload: Workload, app: str, command: str) -> StandbyVolumes:
+    survey = VolumeSurvey(specs=tuple(workload.specs.values()))
+    servers = manager_remotes(fleet)
+    return StandbyVolumes(fleet=fleet, servers=servers, app=app, survey=survey, command=command, report=print_message)

@@ -1,0 +1,46 @@
+"""Read and write the record of whether this copy of the cluster owns the repositories and the DNS records."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Sequence
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.ownership import ORIGINAL, Ownership, OwnershipState
+
+from ...common.errors import RefusedError
+from ...common.refusals import Refusal
+from ...config.model.secrets import Secrets
+from ..ssh.remote import Remote
+from .api import Consul
+from .kv import KvStore
+
+
+def cluster_fingerprint(secrets: Secrets) -> str:
+    """Return `Ownership.cluster`. It comes from the snapshot key, which is in every export and never rotates."""
+    return hmac.new((secrets.snapshots or "").encode(), b"cluster", "sha256").hexdigest()[:32]
+
+
+def create_ownership(consul: Consul, secrets: Secrets, state: OwnershipState) -> None:
+    """Write the record unless it exists. Raises HostError."""
+    KvStore(consul).put(keys.OWNERSHIP, Ownership(cluster=cluster_fingerprint(secrets), state=state), index=0)
+
+
+def read_ownership(servers: Sequence[Remote]) -> Ownership:
+    """Return the record. Raises HostError if no server responds."""
+    return KvStore(servers).read(keys.OWNERSHIP, Ownership) or ORIGINAL
+
+
+def require_owner(servers: Sequence[Remote]) -> None:
+    """Raise RefusedError unless the cluster may write to its repositories. The hosts also enforce this."""
+    if not (ownership := read_ownership(servers)).is_owner:
+        raise RefusedError(
+            Refusal.NOT_OWNER,
+            f"the repositories are read-only: {ownership.describe()}",
+            "inv takeover, only if these hosts are to replace production",
+        )
+
+
+def write_ownership(servers: Sequence[Remote], ownership: Ownership) -> None:
+    """Replace the record. The caller holds the cluster lock. Raises HostError if no server accepts it."""
+    KvStore(servers).put(keys.OWNERSHIP, ownership)

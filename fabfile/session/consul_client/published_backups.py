@@ -1,0 +1,44 @@
+"""Read and publish the backup policies in Consul."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import BackupPolicies
+
+from ...config.model.backups import with_repositories
+from ...config.model.cluster import Cluster
+from ..ssh.remote import Remote
+from .kv import KvStore
+
+
+def read_backup_policies(servers: Sequence[Remote]) -> BackupPolicies | None:
+    """Return the published policies, or None if they are missing or corrupt. Raises HostError if no server responds."""
+    return KvStore(servers).read(keys.BACKUP_POLICIES, BackupPolicies)
+
+
+def publish_repositories(servers: Sequence[Remote], cluster: Cluster, now: float) -> None:
+    """Publish the repositories of hosts.yml, or delete all policies and reports if it has none. `now` is in Unix seconds.
+
+    The caller holds the cluster lock.
+
+    Raises:
+        HostError: No server accepted the change.
+    """
+    store = KvStore(servers)
+    if policies := with_repositories(cluster, read_backup_policies(servers), now):
+        store.put(keys.BACKUP_POLICIES, policies)
+    else:
+        store.delete_prefix(keys.REPOSITORY_LEDGERS)
+        store.delete_prefix(keys.BACKUPS)
+
+
+def restart_schedules(servers: Sequence[Remote], now: float) -> None:
+    """Count overdue backups, and the delay before a retry, from `now` in Unix seconds. Raises HostError."""
+    store = KvStore(servers)
+    entry = store.get(keys.BACKUP_POLICIES)
+    if (policies := entry.try_decode(BackupPolicies)) and not policies.rejected:
+        volumes = {name: replace(policy, since=now) for name, policy in policies.volumes.items()}
+        store.put(entry.key, replace(policies, volumes=volumes, since=now), index=entry.index)

@@ -1,0 +1,1 @@
+"""Keep the data: volumes, backups and PostgreSQL."""

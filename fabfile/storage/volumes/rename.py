@@ -1,0 +1,129 @@
+"""Rename a volume: hold both names, rename the directory, and rewrite its records in one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.volumes import RENAMING
+
+from ...common.errors import NexusError, RefusedError
+from ...common.refusals import Refusal
+from ...session.consul_client.application_lock import ApplicationLock
+from ...session.consul_client.kv import Delete, KvConflictError, KvEntry, Put, values_by_key
+from .checks import VolumeChange
+from .operations import VolumeContext, require_safe_layout
+from .rename_plan import Rename, RenameStage, Values, plan_rename, record_prefixes, renamed_records
+from .transfer import run_volume_script
+from .users import VolumeUsers, wait_until_unused
+
+_MAX_ATTEMPTS = 10  # attempts to write the records if other writes conflict
+
+
+def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
+    """Check and plan a rename without changing anything. Return None if the rename is already complete.
+
+    Raises:
+        RefusedError: The volume cannot be renamed now, or the new name is taken.
+        InputError: The volume does not exist, or its application cannot use the new name.
+    """
+    plan = plan_rename(context.survey, _read_records(context, old, new), old=old, new=new, command=context.command)
+    if plan is None or plan.stage is not RenameStage.NOT_STARTED:
+        return plan
+    for name in (old, new):
+        require_safe_layout(context, name, plan.source.host, VolumeChange.RENAME)
+    return plan
+
+
+@contextmanager
+def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], None]) -> Iterator[float | None]:
+    """Rename the volume, and yield the monotonic time at which its services began to stop, or None if they run again.
+
+    The caller waits for the services inside the `with` block. The old name stays held until the block ends, so that a
+    primary that has not yet read the new specs cannot create an empty volume under the old name.
+
+    Args:
+        copy_backups: Called under the lock before the services stop. Not called if both names are already held.
+
+    Raises:
+        RefusedError: Another command has changed the volume since it was planned.
+        HostError: A step failed. Running the same command again resumes the rename.
+    """
+    old, stopped_at = plan.source.name, None
+    with context.locked(old, plan.new) as lock:
+        # Plan again, because the lock was not held while the operator confirmed.
+        survey = replace(context.survey, placements=context.placements.all())
+        current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
+        if current != plan:
+            problem = f"{old}: another process has changed its placement or its services"
+            raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
+        if plan.stage is RenameStage.NOT_STARTED:
+            copy_backups()
+        if plan.stage is not RenameStage.COMMITTED:
+            stopped_at = context.placements.stopped_at([old])
+            _stop_services(context, plan, lock)
+            _switch(context, plan)
+        yield stopped_at
+        context.placements.delete_data_markers(old)
+        obsolete = keys.volume_key(old), keys.pending_restore_key(old), keys.backup_report_key(plan.source.host, old)
+        context.kv_store.transact(Delete(key) for key in obsolete)
+
+
+def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) -> None:
+    """Hold the volume until it is unused, and then hold both names until the rename is finished.
+
+    On failure, the holds are undone, unless this command is resuming an earlier rename.
+    """
+    source, remote = plan.source, context.fleet[plan.source.host]
+    key, marker = keys.volume_key(plan.new), keys.volume_marker_key(source.host, plan.new)
+    users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
+    is_new = plan.stage is RenameStage.NOT_STARTED
+    claimed = context.placements.refresh(source).claimed_by(context.command, lock.session, is_serving=True)
+    try:
+        held = context.placements.write(claimed, source.host, context.hold_reason(lock) if is_new else RENAMING)
+        wait_until_unused(remote, source.name, users, context.report)
+        value = replace(held, hold=RENAMING).value()
+        # The marker stops the worker from creating an empty directory, even if a restored Consul snapshot drops the hold.
+        added = Put(key, value), Put(marker, True)
+        context.kv_store.transact((lock.fence, Put(keys.volume_key(source.name), value, index=held.index), *added))
+    except BaseException:
+        if is_new:
+            with suppress(NexusError):
+                _write(context, {key: None, marker: None, keys.volume_key(source.name): replace(source, hold=None).value()})
+        raise
+
+
+def _switch(context: VolumeContext, plan: Rename) -> None:
+    old, remote = plan.source.name, context.fleet[plan.source.host]
+    key, released = keys.volume_key(plan.new), replace(plan.source, hold=None).value()
+    try:
+        run_volume_script(remote, "rename", old, plan.new)
+        for remaining in reversed(range(_MAX_ATTEMPTS)):
+            entries = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
+            try:
+                return _write(context, {**renamed_records(values_by_key(entries), old, plan.new), key: released}, entries)
+            except KvConflictError:  # other applications publish to the same keys
+                if not remaining:
+                    raise
+    except BaseException:
+        context.report(f"the services of {old} stay stopped until you finish: inv {context.command}")
+        raise
+
+
+def _read_records(context: VolumeContext, old: str, new: str) -> Values:
+    return values_by_key(context.kv_store.get_prefixes(record_prefixes(old, new)))
+
+
+def _write(context: VolumeContext, messages: Mapping[str, object], based_on: list[KvEntry] | None = None) -> None:
+    """Write the messages, given by KV key, in one transaction. A message of None deletes its key.
+
+    Raises:
+        KvConflictError: A key to write has changed since `based_on` was read. By default, the keys are read now.
+    """
+    entries = context.kv_store.get_prefixes(messages.keys()) if based_on is None else based_on
+    indexes = {entry.key: entry.index for entry in entries}
+    context.kv_store.transact(
+        Delete(key) if message is None else Put(key, message, index=indexes.get(key, 0)) for key, message in messages.items()
+    )

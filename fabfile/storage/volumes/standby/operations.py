@@ -1,0 +1,287 @@
+"""Change an application's `StandbyRecord`, and move volumes into and out of its image.
+
+A volume is added to the record only after its data is in the image, and is removed from the record only after its data
+has been copied out. The next plan can therefore continue from the state that an interrupted command leaves.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.standby import StandbyRecord
+
+from ....common.errors import HostError, NexusError, OutdatedPlanError, RefusedError
+from ....common.formatting import Reporter
+from ....common.refusals import Refusal
+from ....config.placement.capacity import Workload
+from ....session.consul_client.application_lock import ApplicationLock, application_lock
+from ....session.consul_client.kv import KvConflictError, KvStore, Put
+from ....session.ssh.fleet import Fleet
+from ....session.ssh.remote import Remote, guarded_by
+from ..model import PERSISTENT_HOLDS, Placement, VolumeSurvey
+from ..store import PlacementStore
+from ..users import VolumeUsers, wait_until_unused
+from .hosts import Storage, apply_on_host, fetch_images, flush, run_standby
+from .plan import StandbyPlan, StandbySettings, StandbyState, require_current_record
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbyVolumes:
+    """The operations on one application's standby volumes. Methods raise HostError if a host or Consul fails.
+
+    Attributes:
+        servers: The reachable managers.
+        survey: Provides the services that use each volume.
+        command: The running command, as shown to other operators.
+    """
+
+    fleet: Fleet
+    servers: Sequence[Remote]
+    app: str
+    survey: VolumeSurvey
+    command: str
+    report: Reporter
+
+    @contextmanager
+    def locked(self) -> Iterator[ApplicationLock]:
+        """Hold the application's lock, and verify before each request that it is still held. Every change needs the lock."""
+        acquired = application_lock(self.servers, self.app, self.command, self.report, changes_volumes=True)
+        with acquired as lock, guarded_by(lock.check):
+            yield lock
+
+    def read_record(self) -> StandbyRecord:
+        """Return the record in Consul, or an empty one."""
+        return KvStore(self.servers).read(keys.standby_key(self.app), StandbyRecord) or StandbyRecord()
+
+    def fetch_state(self, workload: Workload, hosts: Iterable[str], volumes: Collection[str] = ()) -> StandbyState:
+        """Read the record and the placements, and inspect the recorded volumes and any further `volumes` on `hosts`."""
+        record = self.read_record()
+        remotes = (self.fleet[host] for host in hosts if host in self.fleet.remotes)
+        images = fetch_images(remotes, self.app, sorted({*record.volumes, *volumes}))
+        placements = PlacementStore(self.servers).all()
+        return StandbyState(app=self.app, record=record, images=images, workload=workload, placements=placements)
+
+    def change(
+        self, before: StandbyRecord, after: StandbyRecord, placements: Iterable[Placement] = (), *, generation: int = 0
+    ) -> StandbyRecord:
+        """Write `after` as the next generation of the record, in one transaction with the placements.
+
+        Args:
+            before: The record on which the change is based.
+            generation: The highest generation that a host has applied, in case it is higher than Consul's.
+
+        Returns:
+            The record that was written.
+
+        Raises:
+            RefusedError: The record or a placement has changed since it was read.
+        """
+        entry = KvStore(self.servers).get(keys.standby_key(self.app))
+        stored = entry.try_decode(StandbyRecord) or StandbyRecord()
+        if (stored.generation, StandbySettings.of(stored)) != (before.generation, StandbySettings.of(before)):
+            raise self._conflict()
+        after = replace(after, generation=max(before.generation, generation) + 1)
+        self._transact([Put(entry.key, after, index=entry.index), *map(_put, placements)])
+        return after
+
+    def change_settings(self, settings: StandbySettings) -> None:
+        """Store the settings within the record's generation. The agents watch the record. Raises RefusedError."""
+        entry = KvStore(self.servers).get(keys.standby_key(self.app))
+        if (record := entry.try_decode(StandbyRecord)) and StandbySettings.of(record) != settings:
+            self._transact([Put(entry.key, settings.applied_to(record), index=entry.index)])
+
+    def apply(self, record: StandbyRecord, hosts: Iterable[str]) -> None:
+        """Apply the record on these hosts immediately. The agents on other hosts apply it when they read it from Consul."""
+        for host in dict.fromkeys(filter(None, hosts)):
+            apply_on_host(self.fleet[host], self.app, record, self.report)
+
+    def run(self, host: str, verb: str, *arguments: str) -> None:
+        """Run a verb of the `standby` subcommand."""
+        run_standby(self.fleet[host], verb, self.app, *arguments, report=self.report)
+
+    @contextmanager
+    def holding(
+        self, names: Collection[str], host: str, *, wait: bool = True, is_serving: bool = True
+    ) -> Iterator[dict[str, Placement]]:
+        """Hold all these volumes at once while the block runs, which stops their services. Yield the placements by name.
+
+        The primary may release the holds if this command dies, so the block must call `begin_switch` before it changes
+        data on a host.
+
+        Args:
+            host: The host that has the volumes.
+            wait: Whether to wait until the host confirms that the volumes are unused.
+            is_serving: Whether the services could run on the host if the volumes were not held.
+        """
+        store, now = PlacementStore(self.servers), round(time.time(), 3)
+        with self.locked() as lock:
+            stored = store.all()
+            current = (stored.get(name, Placement(name, host)) for name in names)
+            held = (
+                p.claimed_by(self.command, lock.session, is_serving=is_serving and p.host == host)
+                for p in current
+                if p.hold not in PERSISTENT_HOLDS
+            )
+            self._transact(_put(replace(p, host=host, hold=self.command, since=p.since or now)) for p in held)
+        try:
+            if wait:
+                if services := self.survey.services_of_all(names):
+                    self.report(f"{host}: stopping {', '.join(services)}")
+                for name in names:
+                    users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
+                    # No progress is reported, because the timeout error lists the remaining users.
+                    wait_until_unused(self.fleet[host], name, users, lambda _: None)
+            yield {name: placement for name, placement in store.all().items() if name in names}
+        except BaseException:
+            try:
+                self.release(names)
+            except NexusError as error:
+                self.report(f"{', '.join(names)}: may still be held ({error.first_line}); run the same command again")
+            raise
+        self.release(names)
+
+    def begin_switch(self, held: Mapping[str, Placement]) -> dict[str, Placement]:
+        """Make the holds outlast this command, and return the stored placements. Raises RefusedError if one has ended."""
+        self._transact(_put(replace(placement, is_releasable=False)) for placement in held.values())
+        return {name: placement for name, placement in PlacementStore(self.servers).all().items() if name in held}
+
+    def release(self, names: Collection[str]) -> None:
+        """Release the holds of the volumes, except PERSISTENT_HOLDS, which belong to an unfinished restore or rename."""
+        placements = (p for p in PlacementStore(self.servers).all().values() if p.name in names)
+        self._transact(_put(released(p, p.host)) for p in placements if p.hold not in (None, *PERSISTENT_HOLDS))
+
+    def forget(self, names: Collection[str], *, retain: bool, keeps_hosts: bool = False) -> StandbyRecord:
+        """Remove volumes from the record, apply the new record on its reachable hosts, and return it.
+
+        Args:
+            retain: Whether the hosts retain their data of these volumes as old copies.
+            keeps_hosts: Whether the hosts keep their roles even if no volume remains, because other volumes will be added.
+
+        Raises:
+            RefusedError: A host has a newer record than Consul.
+        """
+        state = self.fetch_state(Workload(), self.read_record().hosts)
+        require_current_record(state)
+        before = state.record
+        remaining = tuple(name for name in before.volumes if name not in names)
+        after = replace(before, volumes=remaining) if keeps_hosts else with_volumes(before, remaining)
+        record = self.change(before, replace(after, retains_copies=retain))
+        self.apply(record, (host for host, image in state.images.items() if image.exists))
+        return record
+
+    def wait_until_current(self) -> None:
+        """Wait until the standby, if there is one, has everything that was written so far."""
+        if (record := self.read_record()).standby:
+            flush(self.fleet[record.active], self.app, self.report)
+
+    def warn_unless_current(self) -> None:
+        """Wait until the standby has caught up, and report a failure as a warning.
+
+        A problem with the standby must never prevent a service from running.
+        """
+        try:
+            self.wait_until_current()
+        except HostError as error:
+            self.report(f"warning: {error.first_line}; inv status shows when it has caught up")
+
+    def _transact(self, operations: Iterable[Put]) -> None:
+        if not (writes := list(operations)):
+            return
+        with self.locked() as lock:
+            try:
+                KvStore(self.servers).transact((lock.fence, *writes))
+            except KvConflictError as error:
+                raise self._conflict() from error
+
+    def _conflict(self) -> RefusedError:
+        problem = f"another process has changed the standby volumes of {self.app}"
+        return RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
+
+
+def _put(placement: Placement) -> Put:
+    return Put(keys.volume_key(placement.name), placement.value(), index=placement.index)
+
+
+def released(placement: Placement, host: str) -> Placement:
+    """Return the placement moved to `host`, which must have the data.
+
+    Any fence of that host is lifted. The hold is released, unless it is one of PERSISTENT_HOLDS.
+    """
+    moved = replace(placement, host=host, fenced=tuple(other for other in placement.fenced if other != host))
+    return moved if placement.hold in PERSISTENT_HOLDS else replace(moved, hold=None, since=0, command="")
+
+
+def with_volumes(record: StandbyRecord, volumes: Collection[str]) -> StandbyRecord:
+    """Return the record with its volumes replaced by `volumes`.
+
+    If `volumes` is empty, the record has no hosts either, which makes the former hosts delete their images.
+    """
+    if not volumes:
+        return StandbyRecord(generation=record.generation)
+    return replace(record, volumes=tuple(sorted(volumes)), retains_copies=False)
+
+
+def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[str] = ()) -> None:
+    """Apply a plan. The caller must have installed the packages on the hosts in `plan.installs`.
+
+    If this is interrupted, it is safe to plan and apply again.
+
+    Args:
+        blocked: The new volumes that have turned out to have backups, and must not start empty.
+
+    Raises:
+        OutdatedPlanError: The record has changed since the plan. Nothing was changed.
+        NexusError: A step failed.
+    """
+    plan = replace(plan, created=tuple(name for name in plan.created if name not in blocked))
+    with volumes.locked():
+        record = volumes.read_record()
+        if record.generation != plan.before.generation:
+            raise OutdatedPlanError(f"the standby volumes of {plan.app}")
+        if plan.lost:
+            record = volumes.forget(plan.lost, retain=True, keeps_hosts=bool(plan.volumes or plan.exported))
+        volumes.release(plan.released)
+        if not (plan.volumes or plan.exported):
+            return
+        images = fetch_images((volumes.fleet[host] for host in plan.addresses), plan.app, ())
+        hosts = replace(record, active=plan.active, standby=plan.standby, addresses=plan.addresses, retains_copies=False)
+        if plan.settings:  # before any volume joins, so that `standby: async` never holds a response
+            hosts = plan.settings.applied_to(hosts)
+        newest = max((image.record.generation for image in images.values()), default=0)
+        record = volumes.change(record, hosts, generation=newest)
+        volumes.apply(record, (*(host for host in images if host != plan.active), plan.active))
+        if names := (*plan.created, *plan.converted, *plan.exported):
+            with volumes.holding(names, plan.active) as held:
+                commits = _stage_data(volumes, plan)
+                switching = volumes.begin_switch(held)
+                for verb, name in commits:
+                    volumes.run(plan.active, verb, name)
+                placements = (released(placement, plan.active) for placement in switching.values())
+                record = volumes.change(record, with_volumes(record, plan.volumes), placements)
+            volumes.apply(record, (plan.active, *images))
+
+
+def _stage_data(volumes: StandbyVolumes, plan: StandbyPlan) -> list[tuple[str, str]]:
+    """Stage new copies of the held volumes inside or outside the image. Return the verb and volume of each commit.
+
+    The host is inspected again first: its state may have changed since the plan, but cannot change during the hold.
+    """
+    host = plan.active
+    if not (image := fetch_images([volumes.fleet[host]], plan.app, plan.volumes).get(host)):
+        raise HostError(host, "cannot inspect its volumes", "run the same command again")
+    stored: Mapping[str, Storage] = image.volumes
+    commits = []
+    for name in (*plan.created, *plan.converted):
+        if stored.get(name) is Storage.OTHER or (name in plan.converted and name not in stored):
+            raise OutdatedPlanError(f"the volume {name}")
+        if stored.get(name) is not Storage.IMAGE:
+            volumes.run(host, "stage", name, *([name] if name in stored else []))
+            commits.append(("commit", name))
+    for name in plan.exported:
+        volumes.run(host, "stage-export", name)
+        commits.append(("commit-export", name))
+    return commits

@@ -1,0 +1,111 @@
+"""List the files that only an old copy has after a failover, and copy them to the active host."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+from nexus_agents.protocol.codec import decode, encode
+from nexus_agents.protocol.salvage import FileResult, Outcome, StrandedFile
+from nexus_agents.protocol.standby import StandbyHealth
+
+from ....common.errors import HostError, RefusedError, parsing_host_data
+from ....common.formatting import format_bytes, pluralize, sanitize_line
+from ....common.refusals import Refusal
+from ....session.ssh.execute import CommandLimits
+from ....session.ssh.remote import Remote
+from ..model import VolumeSurvey
+from ..store import PlacementStore
+from ..transfer import relay
+from .hosts import require_success, run_standby, standby_argv
+from .operations import StandbyVolumes
+
+_LIMITS = CommandLimits(idle_timeout=86400, total_timeout=math.inf, max_output_bytes=0)
+_OUTCOMES = {
+    Outcome.COPIED: "copied {}",
+    Outcome.EXISTS: "skipped {} whose name is taken",
+    Outcome.DELETED: "skipped {} whose directory or original was deleted",
+    Outcome.FAILED: "could not copy {}",
+}
+
+
+def find_standby(survey: VolumeSurvey, volume: str) -> StandbyHealth:
+    """Return the volume's standby. Raises RefusedError if it has none, and HostError if its active host is unavailable."""
+    if not (standby := survey.standby_of(volume)):
+        raise RefusedError(Refusal.NOT_CONFIGURED, f"{volume} is not a volume with a standby", "inv volume.list")
+    if reason := survey.unavailable.get(standby.record.active):
+        raise HostError(standby.record.active, reason, "inv status")
+    return standby
+
+
+def source_hosts(standby: StandbyHealth, volume: str) -> list[str]:
+    """Return the hosts that may have stranded files of the volume. One that has just returned has not reported yet."""
+    return sorted({*standby.record.hosts, *(copy.host for copy in standby.stranded if copy.volume == volume)})
+
+
+def fetch_stranded_files(remote: Remote, app: str, name: str) -> list[StrandedFile]:
+    """Return the host's stranded files of a volume or an old copy, the newest copy's first. Raises HostError."""
+    output = bytearray()
+    result = remote.run(standby_argv("salvage-list", app), on_chunk=output.extend, limit=_LIMITS)
+    require_success(remote, result)
+    with parsing_host_data(remote.host.name, "the files of its old copies"):
+        files = [decode(StrandedFile, line) for line in bytes(output).splitlines()]
+    return sorted((file for file in files if name in (file.volume, file.copy)), key=lambda file: file.copy, reverse=True)
+
+
+def describe_files(host: str, files: Sequence[StrandedFile]) -> Iterator[str]:
+    """Yield a heading for each old copy, and a line for each file."""
+    for copy in dict.fromkeys(file.copy for file in files):
+        yield f"{copy} on {host}:"
+        for file in (file for file in files if file.copy == copy):
+            yield f"{format_bytes(file.size):>10}  {sanitize_line(file.path.partition('/')[2])}"
+
+
+def describe_results(results: Iterable[FileResult]) -> str:
+    """Return a summary such as `copied 4 files, skipped 1 file whose name is taken`."""
+    counts = Counter(result.outcome for result in results)
+    parts = (text.format(pluralize(counts[outcome], "file")) for outcome, text in _OUTCOMES.items() if counts[outcome])
+    return ", ".join(parts) or "no file is missing any more"
+
+
+def salvage_files(volumes: StandbyVolumes, volume: str, files: Mapping[str, Sequence[StrandedFile]]) -> list[FileResult]:
+    """Copy the files, which are given by host, to the active host, and wait until the standby has them.
+
+    Raises:
+        HostError: A host has failed. The files that were copied until then stay, and are not offered again.
+        RefusedError: An interrupted command holds the volume.
+    """
+    with volumes.locked():
+        placement, record = PlacementStore(volumes.servers).get(volume), volumes.read_record()
+        if volume not in record.volumes or (placement and placement.hold is not None):
+            problem = f"{volume} is held by another command, or no longer has a standby"
+            raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, "inv volume.list")
+        results = [r for host in files for r in _copy(volumes, volumes.fleet[host], record.active, files[host])]
+    volumes.warn_unless_current()
+    return results
+
+
+def _copy(volumes: StandbyVolumes, source: Remote, active: str, files: Sequence[StrandedFile]) -> list[FileResult]:
+    app, target, output = volumes.app, volumes.fleet[active], bytearray()
+
+    def send(write: Callable[[bytes], None]) -> None:
+        argv = standby_argv("salvage-pack", app)
+        require_success(source, source.run(argv, [_encode_lines(files)], on_chunk=write, limit=_LIMITS))
+
+    def receive(chunks: Iterable[bytes]) -> None:
+        argv = standby_argv("salvage-unpack", app, str(sum(file.size for file in files)))
+        require_success(target, target.run(argv, chunks, on_chunk=output.extend, limit=_LIMITS))
+
+    try:
+        relay(send, receive)
+    finally:  # also after a failure, so that a later run cannot revive a file that this one has copied
+        with parsing_host_data(active, "the copied files"):
+            results = [decode(FileResult, line) for line in bytes(output).split(b"\n")[:-1]]
+        if handled := [result.file for result in results if result.outcome is not Outcome.FAILED]:
+            run_standby(source, "salvage-forget", app, report=volumes.report, stdin=_encode_lines(handled))
+    return results
+
+
+def _encode_lines(files: Iterable[StrandedFile]) -> bytes:
+    return b"".join(encode(file) + b"\n" for file in files)
