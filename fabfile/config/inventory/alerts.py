@@ -12,6 +12,8 @@ from typing import Any
 
 from voluptuous import Invalid
 
+from nexus_agents.protocol.host_health import default_host_rules
+
 from ...common.errors import InputError, ValidationError
 from ...common.formatting import quote_value
 from ..model.cluster import AlertSettings, Cluster
@@ -24,7 +26,6 @@ BODY_PLACEHOLDERS = ("{title}", "{text}", "{state}", "{cluster}", "{id}")
 SECRET_REFERENCE = re.compile(r"\$\{secret:([A-Za-z_][A-Za-z0-9_]*)\}")
 _URL = re.compile(r"https?://([^\s/?#]+)([/?]\S*)?")
 _TOPIC = re.compile(r"https?://[^/?#]+/[^?#]*[^/?#]/*")
-_MAX_MISSED_SNAPSHOTS = 3
 _RULE_DEFAULTS: Mapping[str, float] = {
     "no_primary": 15,
     "failover": 0,
@@ -34,8 +35,6 @@ _RULE_DEFAULTS: Mapping[str, float] = {
     "loop": 0,
     "release": 0,
     "rollout": 0,
-    "disk": 85,
-    "certificate": 14 * 86400,
     "agent": 60,
     "delivery": 300,
     "server_errors": 30,
@@ -316,7 +315,7 @@ def find_alert_errors(config: Any) -> Iterator[tuple[tuple[str, ...], str]]:
 
 def build_alert_settings(config: Mapping[str, Any], snapshot_interval: float) -> AlertSettings:
     """Build the settings from the validated `alerts` value. `snapshot_interval` is in seconds."""
-    rules: dict[str, float] = {**_RULE_DEFAULTS, "snapshot": _MAX_MISSED_SNAPSHOTS * snapshot_interval}
+    rules = {**_RULE_DEFAULTS, **default_host_rules(snapshot_interval)}
     for name, value in config.get("rules", {}).items():
         if value is None or value is False:
             del rules[name]

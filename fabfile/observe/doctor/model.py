@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.host_health import Rules, default_host_rules
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...config.placement.outages import Outage
@@ -112,6 +113,12 @@ class Diagnostics:
     outages: Mapping[str, Outage] = field(default_factory=dict)
     disposable_volumes: Collection[str] = ()
     altered_service_files: Mapping[str, Collection[str]] = field(default_factory=dict)
+
+    @property
+    def rules(self) -> Rules:
+        """The thresholds of the alerts. A rule that sends no alert has its default, because `doctor` checks everything."""
+        cluster = self.health.cluster
+        return {**default_host_rules(cluster.snapshots.every), **(cluster.alerts.rules if cluster.alerts else {})}
 
 
 @dataclass(frozen=True, slots=True)

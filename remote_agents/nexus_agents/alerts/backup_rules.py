@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from ..protocol.alerts import Condition
 from ..protocol.backup_health import evaluate_backups
 from ..protocol.backups import FindingKind
+from ..protocol.host_health import Rules
 from ..protocol.ownership import OwnershipState
 from .cluster_state import AlertInputs
 from .messages import single_line
-from .rules import Rules
 
 _NEXT_COMMAND = "nexus volume.list; nexus help docs/runbook/backup-errors.md"
 _MAX_TEXT = 400  # characters

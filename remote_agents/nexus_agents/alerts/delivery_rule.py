@@ -8,9 +8,9 @@ from ..protocol import keys
 from ..protocol.alerts import Condition
 from ..protocol.delivery import Cause, DeliveryReport, HostNeeds
 from ..protocol.delivery_health import describe_gaps, find_gaps, group_gaps
+from ..protocol.host_health import Rules
 from .cluster_state import AlertInputs
 from .messages import single_line
-from .rules import Rules
 
 
 def delivery_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterator[Condition]:

@@ -13,6 +13,7 @@ from ..common.mounts import PATH_ERROR_HANDLER, decode_mount_point
 from ..common.runtime import wall_time
 from ..common.x509 import parse_validity
 from ..protocol.alerts import HostFacts
+from ..protocol.host_health import percent_used
 from ..protocol.monitoring import ConsulAccess
 
 SNAPSHOT_DIR = "/var/lib/nexus-snapshots"  # each snapshot updates the directory's mtime, which any user can read
@@ -80,13 +81,9 @@ def disk_usage(mount_points: Iterable[str]) -> dict[str, int]:
         if device in devices or not os.path.isdir(mount_point):  # single files can be mounted too, as in containers
             continue
         devices.add(device)
-        space = _percent_used(stats.f_blocks - stats.f_bfree, stats.f_bavail)
-        usage[mount_point] = max(space, _percent_used(stats.f_files - stats.f_ffree, stats.f_favail))
+        space = percent_used(stats.f_blocks - stats.f_bfree, stats.f_bavail)
+        usage[mount_point] = max(space, percent_used(stats.f_files - stats.f_ffree, stats.f_favail))
     return usage
-
-
-def _percent_used(used: int, free: int) -> int:
-    return -(-100 * used // (used + free)) if used + free > 0 else 0
 
 
 def show_units(units: Sequence[str]) -> str:

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from ..protocol import keys
 from ..protocol.alerts import Condition
+from ..protocol.host_health import Rules
 from ..protocol.network import DesiredHosts
 from ..protocol.responses import RecentResponses, failing_services
 from .cluster_state import AlertInputs
-from .rules import Rules
 
 
 def response_conditions(cluster: AlertInputs, rules: Rules) -> Iterator[Condition]:

@@ -14,6 +14,7 @@ from ..protocol import keys
 from ..protocol.alerts import Condition, HostFacts
 from ..protocol.assignments import ReleaseRecord, ReleaseState
 from ..protocol.dns import DnsStatus
+from ..protocol.host_health import Rules, is_disk_critical, is_disk_low, is_expiring, is_renewal_overdue, is_snapshot_overdue
 from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.network import DesiredHosts
@@ -30,10 +31,7 @@ from .messages import single_line
 NEW_SERVICE_GRACE = 600.0  # seconds that a new service has to get all its instances ready for the first time
 FREQUENT_RESTARTS = 5  # unplanned restarts in 15 minutes that raise an alert, whatever their cause
 CERTIFICATE_ID_PREFIX = "certificate:"  # followed by HOST:DOMAIN in a condition's ID
-DISK_CRITICAL_PERCENT = 95  # usage at which the alert is sent again, as urgent
 DISK_HYSTERESIS_PERCENT = 3  # how far usage must fall below the threshold to resolve the alert
-# Caddy renews a certificate when a third of its lifetime remains. If only a sixth remains, renewal is failing.
-_RENEWAL_OVERDUE_DIVISOR = 6
 _FIRST_CERTIFICATE_GRACE = 900.0  # seconds that Caddy may take to obtain a domain's first certificate
 _NEVER = 1e9  # seconds; JSON has no infinity
 _MAX_FACTS_AGE = 900.0  # seconds; a host publishes its facts at least every 5 minutes
@@ -46,8 +44,6 @@ _UNIT_IMPACT = {
     "nexus-upstreams": "the load balancer finds no instances, so its requests wait and then fail",
 }
 
-# `alerts.rules` from hosts.yml with defaults applied: rule -> threshold in seconds or percent. Absent rules are disabled.
-Rules = Mapping[str, float]
 Roles = Mapping[str, Sequence[str]]  # the roles of every host in hosts.yml
 
 
@@ -399,24 +395,19 @@ def host_conditions(cluster: AlertInputs, rules: Rules, previous: Incidents, now
         yield from _agent_conditions(host, host_facts, rules, now)
         yield from _firewall_conditions(host, host_facts, rules)
         yield from _snapshot_conditions(host, host_facts, rules, now)
-        if (
-            "certificate" in rules
-            and (expires_at := host_facts.certificate_expires_at)
-            and expires_at - now < rules["certificate"]
-        ):
+        if (expires_at := host_facts.certificate_expires_at) and is_expiring(expires_at - now, rules):
             yield _expiry_condition(
                 host, None, expires_at, now, "it is not renewed automatically", "nexus secrets.rotate certs"
             )
     for endpoint, served in sorted((cluster.certificates or {}).items()):
         if served and "certificate" in rules:
-            yield from _served_certificate_conditions(endpoint, served, rules["certificate"], now)
+            yield from _served_certificate_conditions(endpoint, served, rules, now)
 
 
 def _disk_conditions(host: str, disks: Mapping[str, float], rules: Rules, previous: Incidents) -> Iterator[Condition]:
     for mount, percent in sorted(disks.items()):
         name = f"disk:{host}:{mount}"
-        limit = rules.get("disk", 101) - (DISK_HYSTERESIS_PERCENT if name in previous else 0)
-        if percent > limit:
+        if is_disk_low(percent + (DISK_HYSTERESIS_PERCENT if name in previous else 0), rules):
             yield Condition(
                 id=name,
                 rule="disk",
@@ -425,8 +416,8 @@ def _disk_conditions(host: str, disks: Mapping[str, float], rules: Rules, previo
                 action="nothing is deleted automatically",
                 next_command=f"nexus host.exec {host} -- du -xh --max-depth=2 {mount}",
                 host=host,
-                level=int(percent >= DISK_CRITICAL_PERCENT),
-                urgent=percent >= DISK_CRITICAL_PERCENT,
+                level=int(is_disk_critical(percent)),
+                urgent=is_disk_critical(percent),
             )
 
 
@@ -465,7 +456,7 @@ def _firewall_conditions(host: str, facts: HostFacts, rules: Rules) -> Iterator[
 
 def _snapshot_conditions(host: str, facts: HostFacts, rules: Rules, now: float) -> Iterator[Condition]:
     taken_at = facts.last_snapshot_at
-    if taken_at is not None and "snapshot" in rules and now - taken_at > rules["snapshot"]:
+    if taken_at is not None and is_snapshot_overdue(now - taken_at, rules):
         yield Condition(
             id=f"snapshot:{host}",
             rule="snapshot",
@@ -477,8 +468,8 @@ def _snapshot_conditions(host: str, facts: HostFacts, rules: Rules, now: float) 
         )
 
 
-def _served_certificate_conditions(endpoint: str, served: Certificate, warning: float, now: float) -> Iterator[Condition]:
-    """Yield the condition for a missing or expiring certificate. `warning` is the threshold, in seconds before expiry."""
+def _served_certificate_conditions(endpoint: str, served: Certificate, rules: Rules, now: float) -> Iterator[Condition]:
+    """Yield the condition for a missing or expiring certificate."""
     host, _, domain = endpoint.partition(" ")
     runbook, remaining = "nexus help docs/runbook/certificate-errors.md", served.not_after - now
     if served.is_missing:
@@ -493,7 +484,7 @@ def _served_certificate_conditions(endpoint: str, served: Certificate, warning: 
             min_duration=_FIRST_CERTIFICATE_GRACE,
             level=1,
         )
-    elif served.custom and remaining < warning:
+    elif served.custom and is_expiring(remaining, rules):
         yield _expiry_condition(
             host,
             domain,
@@ -502,7 +493,7 @@ def _served_certificate_conditions(endpoint: str, served: Certificate, warning: 
             "custom certificates are not renewed automatically",
             "replace the certificate that `tls` in services.yml refers to; nexus service.deploy",
         )
-    elif remaining < min(warning, (served.not_after - served.not_before) / _RENEWAL_OVERDUE_DIVISOR):
+    elif is_renewal_overdue(remaining, served.not_after - served.not_before, rules):
         yield _expiry_condition(host, domain, served.not_after, now, "Caddy has failed to renew it and is retrying", runbook)
 
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from ..common.runtime import format_utc
 from ..protocol import keys
 from ..protocol.alerts import Condition
+from ..protocol.host_health import Rules
 from ..protocol.standby import evaluate_standbys
 from .cluster_state import AlertInputs
 from .messages import single_line
-from .rules import Rules
 
 _TAKEOVER_PERIOD = 120.0  # seconds after a takeover in which an evaluator reports it
 _OBSTACLE_DELAY = 30.0  # seconds; the services are down meanwhile

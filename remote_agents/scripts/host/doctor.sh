@@ -21,10 +21,11 @@ disks() {
     /var/lib/containerd "${images:-/var/lib/docker}"; do
     [ ! -d "$root$directory" ] || set -- "$@" "$root$directory"
   done
-  { timeout 20 df -k --output=size,avail,itotal,iavail,target -- "$@" 2>/dev/null || :; } | awk '
+  { timeout 20 df -k --output=used,avail,itotal,iavail,target -- "$@" 2>/dev/null || :; } | awk '
     FILENAME != "-" { options[$2] = "," $4 ","; if ($1 ~ /^\//) device[$2] = $1; next }
     FNR > 1 {
-      numbers = "disk " $1 " " $2 " " $3 " " $4
+      # Like the percentage of df, the size omits the blocks that are reserved for root.
+      numbers = "disk " sprintf("%.0f", $1 + $2) " " $2 " " $3 " " $4
       # The figures alone do not identify a file system, because they change while df runs.
       if (printed[($5 in device) ? device[$5] : $5]++ || printed[numbers]++) next
       mode = options[$5] ~ /,ro,/ ? "ro" : "rw"

@@ -9,8 +9,8 @@ from fabfile.config.inventory.alerts import RULE_NAMES
 from fabfile.config.reference import inventory_rows
 from fabfile.health.problems import SEVERITY_DESCRIPTIONS
 from fabfile.observe.doctor.diagnose import ALL_CHECKS
-from nexus_agents.alerts.rules import DISK_CRITICAL_PERCENT
 from nexus_agents.metrics.openmetrics import FAMILIES, SUFFIXES
+from nexus_agents.protocol.host_health import DISK_CRITICAL_PERCENT
 from tests.commands.reference.markup import bullets, code, facts, page, paragraph, sentence, table
 
 # rule -> (when its alert is urgent, the next step)

@@ -9,6 +9,8 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from nexus_agents.protocol.host_health import CERTIFICATE_SECONDS
+
 from ....common.errors import KeyPath
 from ....common.formatting import quote_value
 from ...model.cluster import Cluster
@@ -18,7 +20,6 @@ from ...model.service import Published, Service, Services
 
 # Caddy uses its internal CA for these, because no public CA issues them. Keep in sync with balancer/caddy/config.py.
 PRIVATE_SUFFIXES = (".test", ".internal", ".local", ".lan", ".localhost", ".home.arpa", ".example", ".invalid")
-EXPIRY_WARNING_SECONDS = 14 * 86400.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +108,7 @@ def find_certificate_errors(services: Services, secrets: Secrets | None, now: fl
 
 
 def find_expiring_certificates(services: Services, now: float) -> list[str]:
-    """Return a warning for each certificate that expires within `EXPIRY_WARNING_SECONDS` of `now`."""
+    """Return a warning for each certificate that expires within `CERTIFICATE_SECONDS` of `now`."""
     return [
         _format_error(
             services,
@@ -117,7 +118,7 @@ def find_expiring_certificates(services: Services, now: float) -> list[str]:
         )
         for service in services
         for path, tls in _custom_certificates(service)
-        if (leaf := parse_leaf_certificate(tls.chain)).expires_at - now < EXPIRY_WARNING_SECONDS
+        if (leaf := parse_leaf_certificate(tls.chain)).expires_at - now < CERTIFICATE_SECONDS
     ]
 
 

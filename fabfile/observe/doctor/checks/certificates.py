@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nexus_agents.protocol.host_health import is_expiring, is_renewal_overdue
+
 from ....common.formatting import format_local_time
 from ....health.problems import Severity
 from ..model import Certificate, Check, Diagnostics, Issue
 
 DAY = 86_400
 _MAX_SECRET_AGE = 730 * DAY
-# Days before expiry at which to warn. Agent certificates are issued for 5 years, the CA certificate for 10.
-_CONSUL_WARNING_DAYS = {"agent": 60, "authority": 180}
-_CUSTOM_WARNING_DAYS = 30  # days before expiry at which a custom certificate is a risk
-_CUSTOM_URGENT_DAYS = 7  # days before expiry at which it is a problem
+_AUTHORITY_WARNING = 180 * DAY  # no alert covers the CA, whose certificate is issued for 10 years
+_CUSTOM_URGENT_DAYS = 7  # days before expiry at which a custom certificate is more than a risk
 
 
 def _check_consul_certificates(diagnostics: Diagnostics) -> Iterator[Issue]:
     for certificate in diagnostics.certificates:
-        if (
-            warning_days := _CONSUL_WARNING_DAYS.get(certificate.kind)
-        ) and certificate.not_after - diagnostics.now < warning_days * DAY:
+        remaining = certificate.not_after - diagnostics.now
+        is_due = {"agent": is_expiring(remaining, diagnostics.rules), "authority": remaining < _AUTHORITY_WARNING}
+        if is_due.get(certificate.kind):
             subject = "the Consul agent" if certificate.kind == "agent" else "the cluster's CA"
             yield Issue(
                 (certificate.host,),
@@ -32,7 +32,7 @@ def _check_consul_certificates(diagnostics: Diagnostics) -> Iterator[Issue]:
 def _check_custom_certificates(diagnostics: Diagnostics) -> Iterator[Issue]:
     for certificate in diagnostics.certificates:
         days = (certificate.not_after - diagnostics.now) / DAY
-        if certificate.kind == "own" and days < _CUSTOM_WARNING_DAYS:
+        if certificate.kind == "own" and is_expiring(days * DAY, diagnostics.rules):
             severity = Severity.DOWN if days < 0 else Severity.RISK if days > _CUSTOM_URGENT_DAYS else Severity.SOON
             yield Issue((certificate.host,), {"what": ", ".join(certificate.names), **_expiry_values(certificate)}, severity)
 
@@ -40,8 +40,7 @@ def _check_custom_certificates(diagnostics: Diagnostics) -> Iterator[Issue]:
 def _check_automatic_certificates(diagnostics: Diagnostics) -> Iterator[Issue]:
     """Report certificates whose renewal is overdue.
 
-    Caddy renews a certificate when a third of its lifetime remains. Only the one that expires last counts for each
-    domain, because the others are superseded.
+    Only the one that expires last counts for each domain, because the others are superseded.
     """
     newest: dict[tuple[str, str], Certificate] = {}
     for certificate in sorted(diagnostics.certificates, key=lambda candidate: candidate.not_after):
@@ -53,7 +52,8 @@ def _check_automatic_certificates(diagnostics: Diagnostics) -> Iterator[Issue]:
             }
         )
     for (host, name), certificate in newest.items():
-        if certificate.not_after - diagnostics.now < (certificate.not_after - certificate.not_before) / 6:
+        lifetime = certificate.not_after - certificate.not_before
+        if is_renewal_overdue(certificate.not_after - diagnostics.now, lifetime, diagnostics.rules):
             yield Issue(
                 (host,),
                 {"what": name, **_expiry_values(certificate)},
@@ -80,7 +80,7 @@ def _check_unfinished_rotation(diagnostics: Diagnostics) -> Iterator[Issue]:
 CERTIFICATE_CHECKS: tuple[Check[Diagnostics], ...] = (
     Check(
         "certificates",
-        "Consul's agent certificates are valid for at least 60 more days",
+        "the agents' certificates do not expire within the time of the alert `certificate`, nor the CA's within 180 days",
         Severity.SOON,
         "the certificate of {what} expires on {when}",
         "inv secrets.rotate certs",
@@ -88,7 +88,7 @@ CERTIFICATE_CHECKS: tuple[Check[Diagnostics], ...] = (
     ),
     Check(
         "custom certificates",
-        "custom certificates are valid for at least 30 more days",
+        "custom certificates do not expire within the time of the alert `certificate`",
         Severity.SOON,
         "the custom certificate for {what} expires on {when}",
         "replace the certificate file next to services.yml\ninv deploy",

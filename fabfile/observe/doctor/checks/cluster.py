@@ -6,13 +6,13 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator
 
+from nexus_agents.protocol.host_health import is_snapshot_overdue
+
 from ....health.problems import Severity
 from ....session.artifacts.vulnerabilities import find_vulnerabilities
 from ....session.facts.paths import AGENT_ZIPAPP
 from ..model import Check, Diagnostics, Issue, host_exec_steps
 from .hosts import is_locked
-
-_SNAPSHOT_GRACE_PERIOD = 600.0  # seconds that a snapshot may take
 
 
 def _check_consul_reachable(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -94,14 +94,11 @@ def _check_manual_changes(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def _check_snapshot_age(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report managers that missed two snapshots in a row, counted from their deploy or boot at the earliest."""
+    """Report managers whose latest snapshot is too old, counted from their deploy or boot at the earliest."""
     for name, vitals in diagnostics.vitals.items():
         if vitals.snapshot:
             newest, active_since = vitals.snapshot
-            if (
-                diagnostics.now - max(newest, active_since)
-                > 2 * diagnostics.health.cluster.snapshots.every + _SNAPSHOT_GRACE_PERIOD
-            ):
+            if is_snapshot_overdue(diagnostics.now - max(newest, active_since), diagnostics.rules):
                 yield Issue((name,), since=newest or active_since)
 
 

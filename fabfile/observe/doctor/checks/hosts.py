@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from statistics import median
 
+from nexus_agents.protocol.host_health import is_disk_critical, is_disk_low, percent_used
+
 from ....common.formatting import format_bytes, join_truncated, sanitize_line
 from ....health.problems import Severity
 from ....operations.hosts.maintenance.model import deferred_units
@@ -12,7 +14,6 @@ from ....session.facts.model import Facts
 from ....session.facts.paths import IDENTITY_FILE, NETWORK_SCRIPT
 from ..model import Check, Diagnostics, Issue, host_exec_steps
 
-MB = 1_000_000
 # System units that the cluster depends on.
 _ESSENTIAL_UNITS = (
     "docker",
@@ -86,22 +87,21 @@ def _check_managed_files(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def _check_disk_space(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report low disk space. The thresholds are capped, because 10% of a very large disk is plenty."""
     for name, vitals in diagnostics.vitals.items():
         for disk in vitals.disks:
-            if disk.size and not disk.read_only and disk.free < min(disk.size / 10, 10_000 * MB):
-                is_full = disk.free < min(disk.size / 100, 500 * MB)
+            percent = percent_used(disk.size - disk.free, disk.free)
+            if not disk.read_only and is_disk_low(percent, diagnostics.rules):
                 values = {"mount": disk.mount, "free": format_bytes(disk.free), "size": format_bytes(disk.size)}
-                yield Issue((name,), values, Severity.BROKEN if is_full else None)
+                yield Issue((name,), values, Severity.BROKEN if is_disk_critical(percent) else None)
 
 
 def _check_inodes(diagnostics: Diagnostics) -> Iterator[Issue]:
     for name, vitals in diagnostics.vitals.items():
         for disk in vitals.disks:
-            if disk.inodes and disk.free_inodes < disk.inodes / 10:
-                share = f"{100 * disk.free_inodes / disk.inodes:.0f} %"
-                values = {"mount": disk.mount, "share": share}
-                yield Issue((name,), values, Severity.BROKEN if disk.free_inodes < disk.inodes / 100 else None)
+            percent = percent_used(disk.inodes - disk.free_inodes, disk.free_inodes)
+            if is_disk_low(percent, diagnostics.rules):
+                values = {"mount": disk.mount, "share": f"{100 - percent} %"}
+                yield Issue((name,), values, Severity.BROKEN if is_disk_critical(percent) else None)
 
 
 def _check_read_only_disks(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -234,7 +234,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
     ),
     Check(
         "disk",
-        "there is free space for Consul, Docker, logs, volumes and /boot",
+        "the disks of Consul, Docker, logs, volumes and /boot are below the threshold of the alert `disk`",
         Severity.SOON,
         "{mount} has {free} of {size} left",
         host_exec_steps("journalctl --vacuum-size=200M", "docker image prune -f", "du -xhd2 {mount}"),

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.errors import HostKeyError
+from fabfile.config.inventory.alerts import build_alert_settings
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
@@ -143,13 +144,21 @@ def test_healthy_cluster_has_no_findings() -> None:
 
 @pytest.mark.parametrize(
     ("newest", "uptime", "healthy"),
-    [(0, 3700, True), (DAY, 3700, True), (3700, DAY, True), (0, 9000, False), (DAY, 9000, False)],
+    [(0, 3700, True), (DAY, 3700, True), (3700, DAY, True), (0, 11_000, False), (DAY, 11_000, False)],
 )
 def test_snapshot_check_has_grace_period_after_deploy_or_boot(newest: float, uptime: float, healthy: bool) -> None:
     snapshot = (NOW - newest if newest else 0.0, NOW - uptime)
     assert (
         "snapshots" not in findings_by_check(make_diagnostics(vitals={"m1": replace(HOST_DIAGNOSTICS, snapshot=snapshot)}))
     ) == healthy
+
+
+@pytest.mark.parametrize(("rules", "limit"), [({}, 85), ({"disk": 60}, 60), ({"disk": False}, 85)])
+def test_disk_is_judged_by_the_threshold_of_the_alert(rules: dict[str, Any], limit: int) -> None:
+    cluster = replace(CLUSTER, alerts=build_alert_settings({"rules": rules}, 3600))
+    for used in (limit, limit + 1):
+        findings = findings_by_check(make_diagnostics(cluster, **disk(100 * GB, (100 - used) * GB)))
+        assert ("disk" in findings) == (used > limit)
 
 
 CASES: list[tuple[dict[str, Any], str, str, str]] = [
@@ -276,7 +285,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (disk(100 * GB, 9 * GB), "disk", "soon", "w1: / has 9.0 GB of 100 GB left"),
     (disk(100 * GB, GB // 10), "disk", "broken", "w1: / has 100 MB of 100 GB left"),
-    (disk(100 * GB, 90 * GB, 1000, 50), "inodes", "soon", "w1: / has 5 % of its inodes left"),
+    (disk(100 * GB, 90 * GB, 1000, 100), "inodes", "soon", "w1: / has 10 % of its inodes left"),
     (disk(100 * GB, 90 * GB, 1000, 5), "inodes", "broken", "w1: / has 0 % of its inodes left"),
     (disk(100 * GB, 90 * GB, read_only=True), "read-only disk", "broken", "w1: / is read-only"),
     (
@@ -298,7 +307,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "w1: docker",
     ),
     (
-        {"vitals": {"m1": replace(HOST_DIAGNOSTICS, snapshot=(NOW - 9000, NOW - DAY))}},
+        {"vitals": {"m1": replace(HOST_DIAGNOSTICS, snapshot=(NOW - 11_000, NOW - DAY))}},
         "snapshots",
         "broken",
         "m1: no recent Consul snapshot",
@@ -418,10 +427,10 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "a command is in progress, which may explain other findings",
     ),
-    (certificate("agent", 59), "certificates", "soon", "lb1: the certificate of the Consul agent expires on"),
+    (certificate("agent", 13), "certificates", "soon", "lb1: the certificate of the Consul agent expires on"),
     (certificate("agent", -1), "certificates", "down", "lb1: the certificate of the Consul agent expires on"),
     (certificate("authority", 179), "certificates", "soon", "lb1: the certificate of the cluster's CA expires on"),
-    (certificate("own", 20), "custom certificates", "risk", "lb1: the custom certificate for a.test expires on"),
+    (certificate("own", 13), "custom certificates", "risk", "lb1: the custom certificate for a.test expires on"),
     (certificate("own", 5), "custom certificates", "soon", "lb1: the custom certificate for a.test expires on"),
     (certificate("users", 10), "automatic certificates", "soon", "lb1: the certificate for a.test expires on"),
     (

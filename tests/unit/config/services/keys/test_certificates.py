@@ -11,7 +11,6 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Published, Services, desired_routes
 from fabfile.config.services.keys.certificates import (
-    EXPIRY_WARNING_SECONDS,
     PRIVATE_SUFFIXES,
     find_certificate_errors,
     find_expiring_certificates,
@@ -24,6 +23,7 @@ from fabfile.config.services.parser import parse_services
 from fabfile.session.workspace.vault import pki
 from fabfile.session.workspace.vault.service_secrets import require_secrets
 from nexus_agents.balancer.caddy import config
+from nexus_agents.protocol.host_health import CERTIFICATE_SECONDS
 from tests.support.samples.cluster import CLUSTER
 
 AUTHORITY = pki.create_authority("test")
@@ -47,8 +47,8 @@ def make_secrets(**values: str) -> Secrets:
 def test_valid_certificate_warns_only_shortly_before_expiry() -> None:
     """Nexus Ops does not renew these certificates, so it warns two weeks ahead."""
     assert find_certificate_errors(parse(), make_secrets(SITE_KEY=PAIR.key), EXPIRES_AT - 1) == []
-    assert find_expiring_certificates(parse(), EXPIRES_AT - EXPIRY_WARNING_SECONDS - 1) == []
-    assert "site.pem expires on 2" in find_expiring_certificates(parse(), EXPIRES_AT - EXPIRY_WARNING_SECONDS + 1)[0]
+    assert find_expiring_certificates(parse(), EXPIRES_AT - CERTIFICATE_SECONDS - 1) == []
+    assert "site.pem expires on 2" in find_expiring_certificates(parse(), EXPIRES_AT - CERTIFICATE_SECONDS + 1)[0]
 
 
 @pytest.mark.parametrize(
