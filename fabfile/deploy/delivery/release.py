@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
-from nexus_agents.protocol.spec import FileMount, content_hash
+from nexus_agents.protocol.spec import content_hash
 
 from ...common.formatting import Reporter
-from ...common.resources import REMOTE_DIR
-from ...config.model import postgres
 from ...config.model.image import ResolvedImages
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
 from ...config.services.shared_releases import shares_code
 from ...session.facts.model import Facts
 from ...session.ssh.fleet import Fleet
+from ...storage.postgres.server_scripts import with_server_scripts
 from .build_sources import build_and_pack_sources
 from .file_contents import with_secret_digests
 from .model import eligible_hosts, with_rolled_back_versions
@@ -26,8 +24,6 @@ from .resolve_images import resolve_service_images
 from .source_variants import build_source_variants
 from .tags import pin_tags, without_rejected_digests
 from .variants import Variants, images_of
-
-_SERVER_SCRIPTS = {"server.sh": "nexus-postgres-{}.sh", "backup.sh": "nexus-postgres-backup-{}.sh"}  # with the recipe
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,30 +72,6 @@ def build_release(
     release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
     return release.with_build_digests({build: digests for spec in specs for build, digests in spec.build_digests.items()})
-
-
-def with_server_scripts(services: Services, published: Published) -> Services:
-    """Mount the scripts of each single PostgreSQL server.
-
-    A deployed server keeps its own until its image or recipe changes, so that upgrading Nexus Ops does not restart it.
-    """
-    if not any(service.postgres for service in services):
-        return services
-    scripts = {name: (REMOTE_DIR / postgres.SOURCES / name).read_bytes() for name in _SERVER_SCRIPTS}
-    digests = {name: hashlib.sha256(content).hexdigest() for name, content in scripts.items()}
-
-    def mount(service: Service) -> Service:
-        deployed, recipe = published.services.get(service.name), postgres.recipe_of(service)
-        current = [
-            FileMount(source=source.format(recipe), target=f"{postgres.PROGRAMS}/{name}", sha256=digests[name])
-            for name, source in _SERVER_SCRIPTS.items()
-        ]
-        files = deployed.files if deployed and deployed.image == service.image else ()
-        retained = [file for file in files if any(file.source == script.source for script in current)]
-        return replace(service, files=(*service.files, *(retained or current)))
-
-    entries = tuple(mount(service) if service.postgres else service for service in services)
-    return replace(services, entries=entries, contents={**services.contents, **{digests[n]: scripts[n] for n in scripts}})
 
 
 def _with_shared_builds(services: Services) -> Services:

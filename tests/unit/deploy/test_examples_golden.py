@@ -18,13 +18,13 @@ from fabfile.config.model.backups import with_repositories
 from fabfile.config.model.postgres import MEMBERS, RECIPE, Layout
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.delivery.release import with_server_scripts
 from fabfile.deploy.publish import ApplicationChange, plan_writes
 from fabfile.deploy.views import plan_json, plan_lines
 from fabfile.health.postgres.status import services_json
 from fabfile.observe.dashboard.model.state import DashboardState
 from fabfile.session.consul_client.kv import Put
 from fabfile.storage.postgres.expand import with_default_backups, with_layouts, with_recipes
+from fabfile.storage.postgres.server_scripts import with_server_scripts
 from nexus_agents.protocol.codec import encode
 from nexus_agents.worker.units.service import render_unit
 from tests.support.golden import GOLDEN_DIR, assert_golden_directory
