@@ -16,5 +16,5 @@ TEMPLATES_DIR = RESOURCES_DIR / "templates"
 REMOTE_DIR = RESOURCES_DIR / "remote_agents"
 SCRIPTS_DIR = REMOTE_DIR / "scripts"
 DEVELOPER_COMMANDS = RESOURCES_DIR / "tests" / "commands"  # exists only in a checkout
-PINS_FILE = _PACKAGE_DIR / "artifacts" / "pins.json"  # checksums of Consul's and Caddy's builds
+PINS_FILE = _PACKAGE_DIR / "session/artifacts/pins.json"  # checksums of Consul's and Caddy's builds
 AGENT_SOURCES_DIR = Path(nexus_agents.__file__).parent

@@ -116,7 +116,7 @@ def save_screenshot(browser: Any, name: str) -> None:
 def render_svg(browser: Any) -> str:
     """Return the current page as an SVG with real text, which follows the viewer's color scheme."""
     width, height = browser.execute_script("return [innerWidth, Math.ceil(document.body.getBoundingClientRect().height)]")
-    style = (RESOURCES_DIR / "fabfile" / "dashboard" / "page.css").read_text(encoding="utf-8")
+    style = (RESOURCES_DIR / "fabfile/observe/dashboard/page.css").read_text(encoding="utf-8")
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}">\n'
         f"<style><![CDATA[\n{style}svg {{ background: var(--page); }}\n]]></style>\n"

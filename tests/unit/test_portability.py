@@ -38,18 +38,18 @@ SYSTEM_CALL = re.compile(
 LINUX_PATH = re.compile(r"/(proc|sys|run|dev/shm|etc/os-release)\b")
 # Before you add an entry, check that the program and its options exist on macOS, or that there is a fallback.
 REVIEWED = {
-    "artifacts/debian.py": ["subprocess.run"],  # apt-get, if it is installed
-    "artifacts/docker.py": ["subprocess.Popen", "subprocess.run"],
-    "artifacts/download.py": ["subprocess.run"],  # a host's binary, only on Linux
+    "session/artifacts/debian.py": ["subprocess.run"],  # apt-get, if it is installed
+    "session/artifacts/docker.py": ["subprocess.Popen", "subprocess.run"],
+    "session/artifacts/download.py": ["subprocess.run"],  # a host's binary, only on Linux
     "chaos/runner/operator_commands.py": ["subprocess.run"],  # this program
-    "consul_client/lock_holders.py": ["/proc", "subprocess.check_output"],  # one for each system
-    "dashboard/command_runner.py": ["subprocess.Popen"],  # this program
-    "delivery/build_sources.py": ["subprocess.Popen", "subprocess.run"],  # the user's build command
-    "ssh/host_keys/known_hosts.py": ["subprocess.run"],  # ssh-keygen
-    "ssh/openssh.py": ["subprocess.Popen"],  # ssh -G
-    "ssh/sudo.py": ["os.memfd_create"],  # falls back to an unnamed file
-    "state/recovery.py": ["subprocess.run"],  # restic, which the operator installs
-    "workspace/git.py": ["subprocess.run"],
+    "session/consul_client/lock_holders.py": ["/proc", "subprocess.check_output"],  # one for each system
+    "observe/dashboard/command_runner.py": ["subprocess.Popen"],  # this program
+    "deploy/delivery/build_sources.py": ["subprocess.Popen", "subprocess.run"],  # the user's build command
+    "session/ssh/host_keys/known_hosts.py": ["subprocess.run"],  # ssh-keygen
+    "session/ssh/openssh.py": ["subprocess.Popen"],  # ssh -G
+    "session/ssh/sudo.py": ["os.memfd_create"],  # falls back to an unnamed file
+    "session/state/recovery.py": ["subprocess.run"],  # restic, which the operator installs
+    "session/workspace/git.py": ["subprocess.run"],
 }
 
 

@@ -18,6 +18,7 @@ from fabfile.deploy.delivery.file_contents import service_files_of
 from fabfile.deploy.delivery.planner import plan_delivery
 from fabfile.deploy.delivery.registry_images import Lookup
 from fabfile.session.ssh.fleet import Fleet
+from fabfile.storage.postgres import server_scripts
 from fabfile.storage.postgres.expand import choose_recipe, is_replaced, with_layouts, with_recipes
 from fabfile.storage.postgres.passwords import with_passwords
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
@@ -52,7 +53,7 @@ def test_upgrade_of_nexus_ops_restarts_nothing(members: int, tmp_path: Path, mon
     published = as_published(build("postgres:17.5", members, Published()).services)
     shutil.copytree(REMOTE_DIR / "postgres", tmp_path / "postgres")
     (tmp_path / "postgres/server.sh").write_text("upgraded")
-    for module in (release, build_images):
+    for module in (server_scripts, build_images):
         monkeypatch.setattr(module, "REMOTE_DIR", tmp_path)
 
     same = build("postgres:17.5", members, published).services
