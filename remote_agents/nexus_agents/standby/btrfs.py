@@ -1,6 +1,7 @@
 """Operate on btrfs. Every function raises OSError.
 
-A write waits for a cycle of the sender, so the steps of a cycle are ioctls. The others run btrfs-progs and util-linux.
+A write waits for a cycle of the sender, so the steps of a cycle and the frequent checks are ioctls. The others run
+btrfs-progs and util-linux.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ _GET_INFO, _GET_CHILDREN, _GET_FLAGS = 0x81F8943C, 0xD000943D, 0x80089419
 _SNAPSHOT_ARGUMENTS, _DESTROY_ARGUMENTS = struct.Struct("=q8xQ32x4040s"), struct.Struct("=8x4088s")  # fd, flags; name
 _INFO = struct.Struct("=280xQ40x16s8xQ144x")  # generation, received_uuid, otransid
 _CHILDREN = struct.Struct("=4088xB7x")  # num_items
+_GET_DEVICE, _ONLY_DEVICE = 0xD000941E, 1  # BTRFS_IOC_DEV_INFO, and the ID of an image's device
+_DEVICE = struct.Struct("=Q16xQQ4056x")  # devid, bytes_used, total_bytes
 _READ_ONLY = 2  # BTRFS_SUBVOL_RDONLY
 
 
@@ -175,6 +178,5 @@ def unallocated(path: Path) -> int:
 
     Without unallocated space, either kind can run out while `df` still shows free space.
     """
-    if found := re.search(r"Device unallocated:\s+(\d+)", run("btrfs", "filesystem", "usage", "--raw", path)):
-        return int(found[1])
-    raise OSError("cannot parse the output of btrfs filesystem usage")
+    _, allocated, total = _DEVICE.unpack(_ioctl(path, _GET_DEVICE, _DEVICE.pack(_ONLY_DEVICE, 0, 0)))
+    return int(total - allocated)

@@ -30,6 +30,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
@@ -139,7 +140,7 @@ class Image:
     def read_state(self) -> ImageState:
         """Return the stored state. Raises OSError if the image is not mounted, or if the state is invalid."""
         try:
-            return decode(ImageState, (self.root / "state.json").read_bytes())
+            return _decode_state((self.root / "state.json").read_bytes())
         except FileNotFoundError:
             raise OSError(f"the image of {self.app} is not mounted on this host") from None
         except ProtocolError as error:
@@ -286,6 +287,11 @@ class Image:
 
     def _loop_device(self) -> str:
         return btrfs.run("findmnt", "--noheadings", "--nofsroot", "--output", "SOURCE", self.root).split()[0]
+
+
+@lru_cache(maxsize=32)  # each waiting write reads the state several times
+def _decode_state(content: bytes) -> ImageState:
+    return decode(ImageState, content)
 
 
 def _disable_copy_on_write(file: Path) -> None:

@@ -9,6 +9,7 @@ its stream, so it runs in a chroot that has only this application's snapshots.
 from __future__ import annotations
 
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -151,9 +152,7 @@ class _Transfer:
                     for chunk in channel.receive_chunks():
                         process.stdin.write(chunk)
                     process.stdin.close()
-                code = process.wait(TIMEOUT)
-            except subprocess.TimeoutExpired:
-                raise BadStreamError("btrfs receive did not finish") from None
+                code = _wait_for_exit(process)
             finally:
                 process.kill()
                 with suppress(BrokenPipeError):
@@ -162,6 +161,16 @@ class _Transfer:
             if code:
                 reason = btrfs.last_error(errors.read(10_000).decode(errors="replace"))
                 raise OSError("its disk is full") if "No space left" in reason else BadStreamError(reason)
+
+
+def _wait_for_exit(process: subprocess.Popen[bytes]) -> int:
+    """Return the exit code of `btrfs receive`. `Popen.wait` would poll, and so delay the writes that wait for the copy."""
+    with open(os.pidfd_open(process.pid), "rb", buffering=0) as exited:
+        poller = select.poll()
+        poller.register(exited, select.POLLIN)
+        if not poller.poll(1000 * TIMEOUT):
+            raise BadStreamError("btrfs receive did not finish")
+    return process.wait()
 
 
 class _Handler(BaseRequestHandler):
