@@ -45,33 +45,38 @@ def receive(peer: socket.socket, kind: int) -> tuple[bytes, int, int]:
             return payload, head[4], head[8]
 
 
-@pytest.mark.parametrize("method", ["POST", "GET"])
-def test_stream_is_relayed_and_its_connection_is_closed(balancer: Balancer, method: str) -> None:
+def assert_stream_is_relayed(balancer: Balancer, listener: socket.socket, domain: str, method: str) -> None:
+    """Act as the client and as the instance, which listens on `listener`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
+    listener.settimeout(TIMEOUT)
+    plain = socket.create_connection((balancer.bind, balancer.https), TIMEOUT)
+    with context.wrap_socket(plain, server_hostname=domain) as client:
+        client.sendall(PREFACE)
+        send(client, SETTINGS)
+        request = {":method": method, ":scheme": "https", ":authority": domain, ":path": "/", "te": "trailers"}
+        send_headers(client, request, END_STREAM if method == "GET" else 0)
+        with listener.accept()[0] as instance:
+            instance.settimeout(TIMEOUT)
+            assert read(instance, len(PREFACE)) == PREFACE
+            send(instance, SETTINGS)
+            *_, stream = receive(instance, HEADERS)
+            send_headers(instance, {":status": "200", "content-type": "application/grpc"}, stream=stream)
+            for message in (b"one", b"two"):
+                for sender, receiver in [(instance, client), *([(client, instance)] if method == "POST" else [])]:
+                    send(sender, DATA, message, stream=stream if sender is instance else 1)
+                    assert receive(receiver, DATA)[0] == message
+            if method == "POST":
+                send(client, DATA, flags=END_STREAM)
+            send_headers(instance, {"grpc-status": "0"}, END_STREAM, stream)
+            assert receive(client, HEADERS)[1] & END_STREAM
+            while balancer.publisher._settings["hold"] and instance.recv(4096):  # 2.6.2 leaves it open
+                pass
+
+
+@pytest.mark.parametrize("method", ["POST", "GET"])
+def test_stream_is_relayed_and_its_connection_is_closed(balancer: Balancer, method: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(TIMEOUT)
         balancer.publish([route(scheme=Scheme.H2C)], listener.getsockname())
-        plain = socket.create_connection((balancer.bind, balancer.https), TIMEOUT)
-        with context.wrap_socket(plain, server_hostname="web.test") as client:
-            client.sendall(PREFACE)
-            send(client, SETTINGS)
-            request = {":method": method, ":scheme": "https", ":authority": "web.test", ":path": "/", "te": "trailers"}
-            send_headers(client, request, END_STREAM if method == "GET" else 0)
-            with listener.accept()[0] as instance:
-                instance.settimeout(TIMEOUT)
-                assert read(instance, len(PREFACE)) == PREFACE
-                send(instance, SETTINGS)
-                *_, stream = receive(instance, HEADERS)
-                send_headers(instance, {":status": "200", "content-type": "application/grpc"}, stream=stream)
-                for message in (b"one", b"two"):
-                    for sender, receiver in [(instance, client), *([(client, instance)] if method == "POST" else [])]:
-                        send(sender, DATA, message, stream=stream if sender is instance else 1)
-                        assert receive(receiver, DATA)[0] == message
-                if method == "POST":
-                    send(client, DATA, flags=END_STREAM)
-                send_headers(instance, {"grpc-status": "0"}, END_STREAM, stream)
-                assert receive(client, HEADERS)[1] & END_STREAM
-                while balancer.publisher._settings["hold"] and instance.recv(4096):  # 2.6.2 leaves it open
-                    pass
+        assert_stream_is_relayed(balancer, listener, "web.test", method)

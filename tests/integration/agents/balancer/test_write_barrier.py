@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,13 +21,14 @@ from nexus_agents.balancer.publisher import BalancerInput
 from nexus_agents.common.runtime import now
 from nexus_agents.common.tcp_server import LimitedServer
 from nexus_agents.protocol.codec import encode
-from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.routes import Route, Scheme
 from nexus_agents.protocol.standby import ImageState, StandbyRecord, Takeover
 from nexus_agents.standby import promises
 from nexus_agents.standby.barrier_server import BarrierHandler
 from nexus_agents.standby.image import Image
 from nexus_agents.standby.sender import SenderStatus
 from tests.integration.agents.balancer.test_real_caddy import DEFAULT, OLDEST, balancer_settings
+from tests.integration.agents.balancer.test_real_h2c import assert_stream_is_relayed
 from tests.support.caddy.binaries import caddy_binary, count_listeners, free_ports
 from tests.support.caddy.server import Balancer, echo_instance, publish_and_wait, running_balancer
 from tests.support.local_servers import wait
@@ -281,3 +283,14 @@ def test_write_that_waits_while_its_volume_loses_the_standby_is_confirmed(site):
         future = site.held_request()
         site.apply(StandbyRecord(generation=2))
         assert future.result().status == 200
+
+
+def test_grpc_stream_passes_the_barrier_with_its_trailers(site):
+    site.finish_cycle()
+    route = replace(ROUTES[0], scheme=Scheme.H2C)
+    with site.barrier("a"), socket.create_server(("127.0.0.1", 0)) as listener:
+        groups = {upstreams.upstream_group(route.service, scheme=route.scheme): {listener.getsockname(): True}}
+        assert publish_and_wait(site.balancer.publisher, BalancerInput([route], groups, barriers={"shop": ADDRESSES["a"]}))
+        wait(lambda: count_listeners(site.balancer.http) == 1)
+        assert_stream_is_relayed(site.balancer, listener, route.domain, "POST")
+        assert sum(b"/confirm" in question for question in site.questions) == 1
