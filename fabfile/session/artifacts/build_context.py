@@ -87,7 +87,7 @@ def read_context(build: ImageBuild, directory: Path) -> BuildContext:
     try:
         dockerfile = (directory / build.dockerfile).read_bytes()
         candidates = (directory / f"{build.dockerfile}.dockerignore", directory / ".dockerignore")
-        ignore = next((_read_ignore_file(file) for file in candidates if file.is_file()), "")
+        ignore = next((_read_ignore_file(file) for file in candidates if os.path.lexists(file)), "")
         names = sorted(_list_files(directory, "", PathPatterns(ignore.splitlines())))
         names = _copied_names(directory, names, _copied_patterns(dockerfile))
         index = _open_index("digests", directory, build.dockerfile)
@@ -129,6 +129,8 @@ def check_isolation(dockerfile: bytes, tag: str) -> None:
 
 
 def _read_ignore_file(file: Path) -> str:
+    if not file.is_file():  # skipping it would copy what it excludes, and reading a pipe would block forever
+        raise NexusError(f"{display_path(file)} must be a regular file, or a link to one that you can read", _HINT)
     return decode_dockerignore(file.read_bytes(), display_path(file))
 
 
@@ -215,8 +217,8 @@ def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str)
     # BuildKit prefers it to .dockerignore; the legacy builder ignores it.
     dockerfile_ignore = context / f"{dockerfile}.dockerignore"
     ignore_files = {
-        file: _read_ignore_file(file) if file.is_file() else ""
-        for file in (context / ".dockerignore", *([dockerfile_ignore] if dockerfile_ignore.exists() else []))
+        file: _read_ignore_file(file) if os.path.lexists(file) else ""
+        for file in (context / ".dockerignore", *([dockerfile_ignore] if os.path.lexists(dockerfile_ignore) else []))
     }
     pending, index = [(context, "")], _open_index("secrets", context, dockerfile)
     while pending:

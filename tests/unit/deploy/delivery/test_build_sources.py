@@ -123,6 +123,12 @@ def test_env_file_next_to_services_yml_is_not_packed(project: Project) -> None:
     assert project.build(fields).service("web").source_sha256 != before
 
 
+def test_ignore_file_that_cannot_be_followed_is_refused(project: Project) -> None:
+    (project.path / "dist/.nexusignore").symlink_to("missing")
+    with pytest.raises(InputError, match="a link to one that you can read"):
+        project.build("source: dist, command: ./serve")
+
+
 def test_error_has_the_line_of_the_key(project: Project) -> None:
     with pytest.raises(InputError) as refused:
         project.build("command: ./serve,\n  port: 8080,\n  source: ./nope")

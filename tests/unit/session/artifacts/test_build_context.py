@@ -151,3 +151,9 @@ def test_only_changed_files_are_read_again(tmp_path: Path, monkeypatch: pytest.M
     assert (scan(), len(first[1]), [reader.call_count for reader in readers.values()]) == (first, 1, [3, 3])
     (project / "code").write_text("three")
     assert (scan()[0] != first[0], [reader.call_count for reader in readers.values()]) == (True, [4, 4])
+
+
+def test_ignore_file_that_cannot_be_followed_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "Dockerfile.dockerignore").symlink_to("missing")
+    with pytest.raises(NexusError, match="a link to one that you can read"):
+        project(tmp_path)
