@@ -85,4 +85,4 @@ def _find_keys(content: bytes | mmap) -> Iterator[SecretKey]:
 
 def _decode_base64(text: bytes) -> bytes:
     """Decode either alphabet, without padding. Text of any length is accepted."""
-    return base64.urlsafe_b64decode(text + b"A" * (-len(text) % 4))
+    return base64.b64decode(text.replace(b"-", b"+").replace(b"_", b"/") + b"A" * (-len(text) % 4))

@@ -13,7 +13,9 @@ def verifying_context() -> ssl.SSLContext:
     The Python from python.org does not read the macOS keychain, and has no CA file until the user installs one.
     """
     system = ssl.get_default_verify_paths()
-    return ssl.create_default_context(cafile=None if system.cafile or system.capath else certifi.where())
+    context = ssl.create_default_context(cafile=None if system.cafile or system.capath else certifi.where())
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it rejects many private CAs that browsers and curl accept
+    return context
 
 
 def probe_context(*, verify: bool) -> ssl.SSLContext:

@@ -151,6 +151,7 @@ def test_certificates_are_verified_without_a_system_bundle(monkeypatch: pytest.M
     context = verifying_context()
     assert context.verify_mode == ssl.CERT_REQUIRED
     assert context.get_ca_certs()
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT
 
 
 def test_machines_without_a_boot_id_do_not_share_a_lock_origin(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

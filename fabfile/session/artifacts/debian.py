@@ -23,6 +23,7 @@ from debian.debfile import DebError, DebFile
 from ...common.atomic_write import atomic_writer
 from ...common.errors import ArtifactError, ArtifactUnavailableError
 from ...common.paths import file_sha256
+from ...common.tls import verifying_context
 
 MirrorListReader = Callable[[Path], list[str]]
 _CHUNK_SIZE = 1 << 20
@@ -135,7 +136,8 @@ def _download(url: str, sha256: str, dest: Path, timeout: float) -> Path:
 
 def _open_url(url: str, timeout: float) -> HTTPResponse:
     try:
-        response: HTTPResponse = urllib.request.urlopen(url, timeout=timeout)  # noqa: S310 - http(s) only, see parse_sites
+        context = verifying_context()
+        response: HTTPResponse = urllib.request.urlopen(url, timeout=timeout, context=context)  # noqa: S310 - see parse_sites
         return response
     except (OSError, HTTPException) as error:
         raise ArtifactUnavailableError(str(error) or type(error).__name__) from error
