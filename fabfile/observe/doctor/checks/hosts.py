@@ -31,6 +31,7 @@ _ESSENTIAL_UNITS = (
 )
 _CLOCK_SKEW_WARNING = 2.0  # seconds; leadership history and job schedules depend on the clocks
 _CLOCK_SKEW_CRITICAL = 60.0  # seconds; beyond this, certificates and third-party tokens may be rejected
+_FULL_DISK_BYTES = 500_000_000  # with more free space, a large disk still works
 _MAX_LISTED = 3  # items per finding
 
 
@@ -92,7 +93,8 @@ def _check_disk_space(diagnostics: Diagnostics) -> Iterator[Issue]:
             percent = percent_used(disk.size - disk.free, disk.free)
             if not disk.read_only and is_disk_low(percent, diagnostics.rules):
                 values = {"mount": disk.mount, "free": format_bytes(disk.free), "size": format_bytes(disk.size)}
-                yield Issue((name,), values, Severity.BROKEN if is_disk_critical(percent) else None)
+                is_full = is_disk_critical(percent) and disk.free < _FULL_DISK_BYTES
+                yield Issue((name,), values, Severity.BROKEN if is_full else None)
 
 
 def _check_inodes(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -101,7 +103,7 @@ def _check_inodes(diagnostics: Diagnostics) -> Iterator[Issue]:
             percent = percent_used(disk.inodes - disk.free_inodes, disk.free_inodes)
             if is_disk_low(percent, diagnostics.rules):
                 values = {"mount": disk.mount, "share": f"{100 - percent} %"}
-                yield Issue((name,), values, Severity.BROKEN if is_disk_critical(percent) else None)
+                yield Issue((name,), values, Severity.BROKEN if percent == 100 else None)
 
 
 def _check_read_only_disks(diagnostics: Diagnostics) -> Iterator[Issue]:
