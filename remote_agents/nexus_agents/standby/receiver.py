@@ -9,7 +9,6 @@ its stream, so it runs in a chroot that has only this application's snapshots.
 from __future__ import annotations
 
 import os
-import select
 import socket
 import subprocess
 import sys
@@ -139,10 +138,10 @@ class _Transfer:
             self._image.delete_snapshots(keep=self._authorize().copy)
 
     def _run_receive(self, channel: Channel) -> None:
-        argv = ["btrfs", "receive", "--chroot", "-e", str(self._image.received)]
+        argv, pipe = ["btrfs", "receive", "--chroot", "-e", str(self._image.received)], subprocess.PIPE
         with (
             open(os.memfd_create("stderr"), "w+b") as errors,
-            subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=errors, stderr=errors, env=btrfs.ENVIRONMENT) as process,
+            subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=errors, env=btrfs.ENVIRONMENT) as process,
         ):
             assert process.stdin is not None  # noqa: S101
             with suppress(OSError):  # when memory runs out, a transfer should end before the leases do
@@ -151,26 +150,18 @@ class _Transfer:
                 with suppress(BrokenPipeError):  # `btrfs receive` has failed
                     for chunk in channel.receive_chunks():
                         process.stdin.write(chunk)
-                    process.stdin.close()
-                code = _wait_for_exit(process)
+                # This returns when stdout is closed. `wait` would poll, and so delay the writes that wait for the copy.
+                process.communicate(timeout=TIMEOUT)
+            except subprocess.TimeoutExpired:
+                raise BadStreamError("btrfs receive did not finish") from None
             finally:
                 process.kill()
                 with suppress(BrokenPipeError):
                     process.stdin.close()
             errors.seek(0)
-            if code:
+            if process.returncode:
                 reason = btrfs.last_error(errors.read(10_000).decode(errors="replace"))
                 raise OSError("its disk is full") if "No space left" in reason else BadStreamError(reason)
-
-
-def _wait_for_exit(process: subprocess.Popen[bytes]) -> int:
-    """Return the exit code of `btrfs receive`. `Popen.wait` would poll, and so delay the writes that wait for the copy."""
-    with open(os.pidfd_open(process.pid), "rb", buffering=0) as exited:
-        poller = select.poll()
-        poller.register(exited, select.POLLIN)
-        if not poller.poll(1000 * TIMEOUT):
-            raise BadStreamError("btrfs receive did not finish")
-    return process.wait()
 
 
 class _Handler(BaseRequestHandler):
