@@ -217,7 +217,7 @@ def _compression(reader: IO[bytes]) -> str:
     return _COMPRESSIONS.get(start, "")
 
 
-def _digest(reader: io.IOBase | IO[bytes]) -> str:
+def _digest(reader: io.BufferedIOBase | IO[bytes]) -> str:
     digest = hashlib.sha256()
     with reader:
         while chunk := reader.read(_CHUNK_SIZE):

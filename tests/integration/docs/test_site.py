@@ -21,10 +21,8 @@ from selenium.webdriver import ActionChains
 from tests.commands.testing import SITE_STEP
 from tests.support.browser import open_browser, wait_until
 from tests.support.markdown import DOCS_DIR
-from tests.unit.docs import test_site as unit_tests
 from tests.unit.docs.test_site import CONFIG
 
-pytestmark = unit_tests.pytestmark
 # The search dialog is in a shadow root.
 SEARCH_RESULTS = "return [...document.body.children].flatMap(e => [...e.shadowRoot?.querySelectorAll('a') ?? []]).join()"
 

@@ -80,7 +80,9 @@ def top_level_commands(text: str) -> list[str]:
 
 @pytest.mark.parametrize("path", path_params(COMPLETE_SCRIPTS))
 def test_script_passes_shellcheck(path: Path) -> None:
-    assert shellcheck(script_text(path)) == ("", 0)
+    # The digest of backup.sh is part of a database's spec, so it keeps an `rm` whose variable cannot be empty.
+    options = ["--exclude=SC2115"] if path.name == "backup.sh" else []
+    assert shellcheck(script_text(path), *options) == ("", 0)
 
 
 @pytest.mark.slow
