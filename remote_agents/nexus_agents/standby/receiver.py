@@ -17,6 +17,7 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from socketserver import BaseRequestHandler
+from tempfile import TemporaryFile
 
 from ..common.notify import log
 from ..common.tcp_server import LimitedServer
@@ -140,7 +141,7 @@ class _Transfer:
     def _run_receive(self, channel: Channel) -> None:
         argv, pipe = ["btrfs", "receive", "--chroot", "-e", str(self._image.received)], subprocess.PIPE
         with (
-            open(os.memfd_create("stderr"), "w+b") as errors,
+            TemporaryFile(dir=self._image.runtime_dir) as errors,  # in memory, so a full disk does not matter
             subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=errors, env=btrfs.ENVIRONMENT) as process,
         ):
             assert process.stdin is not None  # noqa: S101
