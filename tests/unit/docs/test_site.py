@@ -33,4 +33,5 @@ def test_page_has_the_same_structure_as_on_github(page: Path) -> None:
 
 
 def test_ci_builds_the_site() -> None:
-    assert SITE_STEP in full_steps((RESOURCES_DIR / ".ci/run").read_text().split()[-1].split(","), "")
+    parts = re.findall(r"--full (\S+)", (RESOURCES_DIR / ".ci/run").read_text())
+    assert SITE_STEP in full_steps(",".join(parts).split(","), "")
