@@ -15,6 +15,7 @@ from fabfile.storage.volumes.standby.hosts import Requirement, parse_image
 from nexus_agents.protocol.standby import ImageState, StandbyRecord
 from nexus_agents.standby import btrfs, contents
 from nexus_agents.standby.image import Image
+from tests.support.local_servers import wait
 
 GIB = 1 << 30
 
@@ -68,7 +69,7 @@ def remount(image: Image) -> None:
 def test_image_uses_direct_io_and_releases_its_loop_device(image: Image) -> None:
     assert btrfs.run("losetup", "--noheadings", "--output", "DIO", "--associated", image.file).split() == ["1"]
     btrfs.run("umount", image.received, image.root)
-    assert not btrfs.run("losetup", "--associated", image.file)
+    wait(lambda: not btrfs.run("losetup", "--associated", image.file))  # the kernel releases it in the background
 
 
 def test_image_keeps_room_for_uploads_until_only_the_reserve_is_left(image: Image) -> None:
