@@ -154,7 +154,7 @@ def test_snapshot_check_has_grace_period_after_deploy_or_boot(newest: float, upt
 
 
 @pytest.mark.parametrize(("rules", "limit"), [({}, 85), ({"disk": 60}, 60), ({"disk": False}, 85)])
-def test_disk_is_judged_by_the_threshold_of_the_alert(rules: dict[str, Any], limit: int) -> None:
+def test_disk_is_checked_with_the_threshold_of_the_alert(rules: dict[str, Any], limit: int) -> None:
     cluster = replace(CLUSTER, alerts=build_alert_settings({"rules": rules}, 3600))
     for used in (limit, limit + 1):
         findings = findings_by_check(make_diagnostics(cluster, **disk(100 * GB, (100 - used) * GB)))
