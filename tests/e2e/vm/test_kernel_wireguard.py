@@ -1,6 +1,6 @@
 """The virtual machine joins a container node's cluster, with the kernel's WireGuard, AppArmor, netem and btrfs.
 
-QEMU lets the machine send nothing to the outside, so a pair of TUN devices links the two hosts through an SSH session.
+QEMU lets the machine send nothing to the outside, so a pair of TUN devices links it to each node through an SSH session.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import yaml
 
 from fabfile.common.scripts import load_shell_script
 from fabfile.config.model.network import LAB_RANGE, MESH_DEVICE, subnet_of
-from fabfile.lab import keys, vm, vm_image
+from fabfile.lab import compose, keys, vm, vm_image
 from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import Lab, eventually, service_lines
 from tests.e2e.support.namespaces import exec_argv
@@ -24,13 +24,13 @@ from tests.e2e.support.security_checks import ADDRESS
 from tests.e2e.support.standby import DIRECTORY, Site
 from tests.e2e.vm.conftest import LIMIT, VirtualMachine
 
-# Arguments: the local and the remote address. Relays IPv4 packets between a TUN device and stdio, until stdin is closed.
+# Arguments: a TUN device, the local and the remote address. Relays IPv4 packets between it and stdio, until stdin is closed.
 _RELAY = """
 import fcntl, os, struct, subprocess, sys, threading
 TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
 device = os.open("/dev/net/tun", os.O_RDWR)
-fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"lablink", IFF_TUN_NO_PI))
-commands = f"link set dev lablink up\\nroute add {sys.argv[2]} dev lablink src {sys.argv[1]}\\n"
+fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", sys.argv[1].encode(), IFF_TUN_NO_PI))
+commands = "link set dev {0} up\\nroute add {2} dev {0} src {1}\\n".format(*sys.argv[1:])
 subprocess.run(["ip", "-batch", "-"], input=commands, text=True, check=True)
 def send():
     while packet := os.read(device, 2048):
@@ -62,24 +62,24 @@ _SERVER = {
 
 
 @contextmanager
-def link_to_m1(machine: VirtualMachine) -> Iterator[None]:
-    relay = ["python3", "-c", _RELAY]
+def link_to(machine: VirtualMachine, node: str) -> Iterator[None]:
+    relay = ["python3", "-c", _RELAY, f"link-{node}"]
     commands = (
-        [*exec_argv("m1"), *relay, ADDRESS["m1"], vm_image.ADDRESS],
-        machine.ssh_argv(shlex.join([*relay, vm_image.ADDRESS, ADDRESS["m1"]])),
+        [*exec_argv(node), *relay, ADDRESS[node], vm_image.ADDRESS],
+        machine.ssh_argv(shlex.join([*relay, vm_image.ADDRESS, ADDRESS[node]])),
     )
     with ExitStack() as stack:
         for argv, end in zip(commands, socket.socketpair(), strict=True):
             stack.enter_context(end)
             stack.enter_context(subprocess.Popen(argv, stdin=end.fileno(), stdout=end.fileno()))
             stack.callback(end.shutdown, socket.SHUT_RDWR)
-        machine.eventually(vm.NAME, f"busybox ping -c 1 -W 2 {ADDRESS['m1']}")
+        machine.eventually(vm.NAME, f"busybox ping -c 1 -W 2 {ADDRESS[node]}")
         yield
 
 
 @pytest.fixture(scope="module")
 def link() -> Iterator[ExitStack]:
-    """Holds the link between the two hosts, so that a test can close it and open another."""
+    """Holds the machine's links, so that a test can close them and open others."""
     with ExitStack() as stack:
         yield stack
 
@@ -104,7 +104,7 @@ def joined(fresh_lab: Lab, machine: VirtualMachine, link: ExitStack) -> Lab:
         known_hosts.write(keys.known_hosts_file(vm.STATE_DIRECTORY).read_text())
     services = {f"on-{host}": {**_SERVER, "labels": {"host": host}} for host in inventory["hosts"]}
     lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines(services)}")
-    link.enter_context(link_to_m1(machine))
+    link.enter_context(link_to(machine, "m1"))
     lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=LIMIT)
     lab.wait_healthy(LIMIT)
     return lab
@@ -112,14 +112,15 @@ def joined(fresh_lab: Lab, machine: VirtualMachine, link: ExitStack) -> Lab:
 
 @contextmanager
 def reset_and_unlinked(machine: VirtualMachine, link: ExitStack) -> Iterator[None]:
-    """Reset the machine without a sync, which discards its page cache. It can reach m1 again only after the block."""
+    """Reset the machine without a sync, which discards its page cache. It reaches the nodes again after the block."""
     boot_id = "cat /proc/sys/kernel/random/boot_id"
     before = machine.run(vm.NAME, boot_id)
     link.close()
     machine.run(vm.NAME, "(sleep 1; echo b >/proc/sysrq-trigger) >/dev/null 2>&1 &")
     eventually(lambda: machine.run(vm.NAME, boot_id) != before, LIMIT)
     yield
-    link.enter_context(link_to_m1(machine))
+    for node in ("m1", "w1"):
+        link.enter_context(link_to(machine, node))
 
 
 def test_machine_uses_the_kernel_module(joined: Lab, machine: VirtualMachine) -> None:
@@ -169,10 +170,18 @@ def test_mesh_returns_after_its_unit_is_killed(joined: Lab, machine: VirtualMach
 
 def test_standby_volume_survives_hard_resets(joined: Lab, machine: VirtualMachine, link: ExitStack) -> None:
     """Only a real kernel shows a missing sync: a container that is killed leaves its writes in the page cache."""
-    store = {"command": ["sleep", "infinity"], "volumes": [{"source": "data", "target": "/srv", "standby": True}]}
+    # A standby takes over only if the managers can do without either host, so m1 must have neither role.
+    labels, inventory = {"pair": "a"}, yaml.safe_load(joined.inventory.read_text())
+    address = next(node.ssh for node in compose.NODES if node.name == "w1")
+    inventory["hosts"]["w1"] = {"ssh": address, "roles": ["worker"], "labels": labels}
+    inventory["hosts"][vm.NAME]["labels"] = labels
+    joined.inventory.write_text(yaml.safe_dump(inventory, sort_keys=False))
+    link.enter_context(link_to(machine, "w1"))
+    volumes = [{"source": "data", "target": "/srv", "standby": True}]
+    store = {"command": ["sleep", "infinity"], "labels": labels, "volumes": volumes}
     with joined.inventory.with_name("services.yml").open("a") as services:
         services.write(service_lines({"store": store}))
-    joined.inv_ok("deploy", "--yes", timeout=LIMIT)
+    joined.inv_ok("deploy", "--hosts", "all", "--yes", timeout=LIMIT)
     site, volume = Site(joined), f"{DIRECTORY}/data"
 
     def write_and_confirm(host: str) -> str:
@@ -184,7 +193,7 @@ def test_standby_volume_survives_hard_resets(joined: Lab, machine: VirtualMachin
         assert (result.returncode, f"from-{host}" in result.stdout) == (0, True), result
         return result.stdout
 
-    checksums = write_and_confirm("m1")
+    checksums = write_and_confirm("w1")
     with reset_and_unlinked(machine, link):
         snapshots = f"{DIRECTORY}/.standby/default/mnt/snapshots"
         machine.eventually(vm.NAME, f"test -d {snapshots}", LIMIT)
@@ -193,8 +202,8 @@ def test_standby_volume_survives_hard_resets(joined: Lab, machine: VirtualMachin
 
     checksums = write_and_confirm(vm.NAME)
     with reset_and_unlinked(machine, link):
-        joined.eventually("m1", "systemctl is-active nexus-svc-store", LIMIT)
-        assert joined.run("m1", f"cd {volume}/ && sha256sum *") == checksums
+        joined.eventually("w1", "systemctl is-active nexus-svc-store", LIMIT)
+        assert joined.run("w1", f"cd {volume}/ && sha256sum *") == checksums
         machine.run(vm.NAME, "! systemctl is-active nexus-svc-store")
     eventually(lambda: site.standby()["can_take_over"], LIMIT, site.standby)
-    assert (site.standby()["active"], site.standby()["host"]) == ("m1", vm.NAME)
+    assert (site.standby()["active"], site.standby()["host"]) == ("w1", vm.NAME)
