@@ -26,6 +26,10 @@ from ...session.facts.paths import (
     SYSTEMD_DIRECTORY,
 )
 
+# Lookups fail while nexus-dns restarts, so a change to another command of instance-network.sh must not restart it.
+# When you change the command `dns`, set this to the script's new checksum.
+_DNS_COMMAND_VERSION = "475823bcd992f45905f1ed57fb344bd68b9f4aa461088d228504e2fdcec1570b"
+
 
 @dataclass(frozen=True, slots=True)
 class NetworkView:
@@ -70,14 +74,12 @@ def router_manifest(view: NetworkView, host: Host, token: str, program: AgentPro
         text_file(RESET_CLIENTS_SCRIPT, load_shell_script("reset-clients"), "0755"),
         _unit_file(ROUTER_UNIT, view),
     )
-    dns_files = (
-        text_file(INSTANCE_NETWORK_SCRIPT, load_shell_script("instance-network"), "0755"),
-        _unit_file(DNS_UNIT, view),
-    )
+    dns_unit = _unit_file(DNS_UNIT, view)
+    dns_files = (text_file(INSTANCE_NETWORK_SCRIPT, load_shell_script("instance-network"), "0755"), dns_unit)
     namespace_files = (_unit_file(NAMESPACE_UNIT, view),) if host.has_role("worker") else ()
     units = (
         Unit(ROUTER_UNIT, compute_stamp((program.sha256, *(file.sha256 for file in router_files)))),
-        Unit(DNS_UNIT, compute_stamp((view.address, *(file.sha256 for file in dns_files)))),
+        Unit(DNS_UNIT, compute_stamp((view.address, _DNS_COMMAND_VERSION, dns_unit.sha256))),
     )
     return Manifest(files=(*router_files, *dns_files, *namespace_files), units=units)
 
