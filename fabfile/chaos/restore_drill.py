@@ -136,8 +136,8 @@ def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
     # The worker decides nothing else.
     result = replace(result, duration=reported.duration, failure=reported.failure, contents=reported.contents)
     if verdict_of(result) != "UNKNOWN":
-        key = keys.drill_record_key(backups.repository_of(plan.volume, plan.backup.snapshot))
-        stored = context.kv_store.read(key, backups.DrillRecord) or backups.DrillRecord()
+        key = keys.DRILL_RECORDS.of(backups.repository_of(plan.volume, plan.backup.snapshot))
+        stored = context.kv_store.read(key) or backups.DrillRecord()
         context.kv_store.put(key, stored.with_result(result))
     return result
 

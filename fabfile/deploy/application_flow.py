@@ -15,12 +15,12 @@ from functools import cache, partial
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.network import DesiredHosts
 
 from ..common.errors import HostError, OutdatedPlanError
 from ..config.model.application import application_in
 from ..config.model.handover import Handover
-from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
 from ..config.placement.capacity import Workload
@@ -286,7 +286,7 @@ def _publish(
             progress.step(subject, line)
     first = plan.handover.interim or plan.after
     apply_setups(fleet, plan.databases.setups)
-    save_previous_versions(servers, first.specs, state.entries)
+    save_previous_versions(servers, first.specs, state.values)
     upload_before_release(fleet, servers, plan.before, plan.releasing_services, notice)
     with guarded_by(lock.check):
         volume_writes = prepare_volumes(
@@ -295,15 +295,16 @@ def _publish(
         apply_password_changes(fleet, plan.databases.password_changes)  # late, because it locks out the running clients
     writes = (*volume_writes, *plan_repeats(servers, [plan.after.specs[name] for name in plan.undone_releases], notice))
     change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts, writes=writes)
-    publish_application(fleet, servers, change, lock, state.entries)
+    publish_application(fleet, servers, change, lock, state.values)
 
 
 def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> ApplicationPlan:
     """Return the plan with the stored record, because an image that is built again leads to a publication after all."""
     if not plan.publishes and (before := plan.before.record) and (after := record_without_changes(plan)):
         store = KvStore(servers)
-        entry = store.get(keys.APPLICATIONS + plan.after.name)
-        if entry.try_decode(ApplicationRecord) == before and store.put(entry.key, after, index=entry.index):
+        key = keys.APPLICATIONS.of(plan.after.name)
+        values = store.view(key)
+        if values.get(key) == before and store.put(key, after, index=values.index(key)):
             return replace(plan, before=replace(plan.before, record=after))
     return plan
 

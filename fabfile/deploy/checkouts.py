@@ -10,13 +10,14 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 
 from ..common.formatting import join_truncated
 from ..common.operator_name import operator_name
+from ..config.model.ancestry import Ancestry
 from ..config.model.application import ApplicationState, list_applications
 from ..config.model.cluster import Cluster
-from ..config.model.record import Ancestry, ApplicationRecord
 from ..config.model.service import Published, Services
 from ..session.state.operations import compare_hosts_file
 from ..session.workspace.git import checkout_id, compare_commits, lacks_uncommitted_changes, read_commit

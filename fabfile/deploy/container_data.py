@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.capacity import HOST_LABEL, named_hosts
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -109,7 +109,7 @@ def _needs_scan(spec: ServiceSpec) -> bool:
 def _scan(
     fleet: Fleet, workers: Collection[str], assigned: Mapping[str, Collection[str]], disposable: Mapping[str, list[str]]
 ) -> tuple[DataRisk, ...]:
-    if not (services := {keys.instance_id(name): name for name in assigned}):
+    if not (services := {naming.instance_id(name): name for name in assigned}):
         return ()
     skipped = {prefix: disposable.get(name, []) for prefix, name in services.items()}
     with Activity("scanning containers for data outside their volumes"):

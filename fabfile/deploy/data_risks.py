@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.view import KvView
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
@@ -48,13 +49,13 @@ def _fetch_risks(servers: Iterable[Remote], change: Callable[[DataState], DataSt
     return find_data_risks(current, change(current))
 
 
-def _read_state(servers: Iterable[Remote]) -> Mapping[str, bytes]:
+def _read_state(servers: Iterable[Remote]) -> KvView:
     if (values := read_key_trees(servers, STATE_PREFIXES)) is None:
         raise RefusedError(Refusal.NO_LEADER, "cannot check for data risks, because no manager responds", "inv status")
     return values
 
 
-def _deploy_risks(plan: DeployPlan, values: Mapping[str, bytes]) -> tuple[DataRisk, ...]:
+def _deploy_risks(plan: DeployPlan, values: KvView) -> tuple[DataRisk, ...]:
     application = plan.application
     current = replace(parse_data_state(values), absent_paths=application.absent_paths if application else frozenset())
     state = with_cluster(current, plan.cluster) if plan.hosts else current
@@ -98,7 +99,7 @@ def fetch_spec_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Ser
     return _fetch_risks(servers, lambda current: replace(current, specs={**current.specs, spec.name: spec}, writers=writers))
 
 
-def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: Mapping[str, bytes]) -> tuple[DataRisk, ...]:
+def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: KvView) -> tuple[DataRisk, ...]:
     """Return the risks of restoring a snapshot with these KV values. Raises RefusedError if no server responds."""
 
     def restore(current: DataState) -> DataState:
@@ -110,7 +111,7 @@ def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: M
     return _fetch_risks(servers, restore)
 
 
-def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan, values: Mapping[str, bytes] | None = None) -> None:
+def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan, values: KvView | None = None) -> None:
     """Raise RefusedError for risks that the plan did not show, because Consul was down or has changed since.
 
     Call it under a lock, before publishing. `values` are the KV values, if they have just been read.

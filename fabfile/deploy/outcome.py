@@ -6,7 +6,7 @@ import time
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.rollouts import start_period_of
 from nexus_agents.protocol.service_health import Availability
 
@@ -82,7 +82,9 @@ def check_application_works(
     by_service = [finding for finding in findings if is_failure(plan, finding) and finding.blocked_by is None]
     failed = {finding.target.route.service for finding in by_service}
     for service in (service for service in health.services if service.name in failed):
-        serving = [(i.host, keys.instance_name(service.name, i.slot)) for i in service.instances if i.current and i.passing]
+        serving = [
+            (i.host, naming.instance_name(service.name, i.slot)) for i in service.instances if i.current and i.passing
+        ]
         print_longest_log(fleet, serving, service.revision)
     if any(finding.target.start_period for finding in by_service):
         print_message(f"hint: {ROUTE_CHECK_HINT}")

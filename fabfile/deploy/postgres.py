@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from invoke.exceptions import Exit
 
+from nexus_agents.protocol.application_record import ServiceSettings
 from nexus_agents.protocol.capacity import can_run_on, request_mb
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
@@ -16,7 +17,6 @@ from ..common.errors import OutdatedPlanError
 from ..common.polling import Attempts
 from ..config.model.application import application_in, with_application
 from ..config.model.postgres import MEMBERS, Database, find_databases
-from ..config.model.record import ServiceSettings
 from ..config.model.service import Published
 from ..config.model.versions import NO_REJECTED_VERSION, find_rollback_blocker
 from ..health.postgres.members import query_members

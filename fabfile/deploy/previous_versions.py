@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.rollouts import Rollout, RolloutState, code_of
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.rollouts import RolloutState, code_of
+from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.view import KvView
 
 from ..common.errors import InputError, NexusError, RefusedError, parsing_host_data
 from ..common.refusals import Refusal
@@ -25,7 +25,7 @@ from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
 from ..health.services_parser import KV_PREFIXES
 from ..session.consul_client.api import Consul, query_first_server
-from ..session.consul_client.kv import KvEntry, KvStore, Put, values_by_key
+from ..session.consul_client.kv import KvStore, Put
 from ..session.consul_client.published_services import PUBLISHED_PREFIXES, parse_published
 from ..session.consul_client.service_files import read_files
 from ..session.facts.model import Facts
@@ -72,9 +72,7 @@ class ServiceRollback:
         return sorted(name for name, spec in specs.items() if name != self.service and code_of(spec) == code)
 
 
-def save_previous_versions(
-    servers: Iterable[Remote], specs: Mapping[str, ServiceSpec], known: Sequence[KvEntry] = ()
-) -> None:
+def save_previous_versions(servers: Iterable[Remote], specs: Mapping[str, ServiceSpec], known: KvView | None = None) -> None:
     """Save each published version that these specs are about to replace. Does nothing once they are published.
 
     A version that is not healthy is not saved, so after two bad versions in a row a rollback returns to the last good one.
@@ -85,23 +83,22 @@ def save_previous_versions(
 
     def save(consul: Consul) -> bool:
         store = KvStore(consul)
-        entries = known or store.get_prefixes(HISTORY_PREFIXES)
-        values = values_by_key(entries)
-        desired = try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES))  # this deploy overwrites a corrupt value
+        values = known or store.get_prefixes(HISTORY_PREFIXES)
+        desired = values.get(keys.DESIRED_SERVICES)  # this deploy overwrites a corrupt value
         published = desired.services if desired else {}
         replaced = {n: spec for n, spec in published.items() if n in specs and specs[n].revision != spec.revision}
         # A service that was removed and is added again has lost the sources and images of its earlier versions.
         for name in specs.keys() - published.keys() if desired and not desired.rejected else ():
-            if keys.previous_version_key(name) in values:
-                store.delete(keys.previous_version_key(name))
-        health = _read_health(consul, entries) if replaced else {}
+            if keys.PREVIOUS_VERSIONS.of(name) in values:
+                store.delete(keys.PREVIOUS_VERSIONS.of(name))
+        health = _read_health(consul, values) if replaced else {}
         for name in replaced.keys() & health.keys():
             if health[name].is_stopped and _was_deployed_during_stop(store, replaced[name]):
                 continue
             record = health[name].rollout
             good = replaced[name] if _version_works(health[name]) else record.previous if record else None
             if good and good.revision != specs[name].revision:
-                store.put(keys.previous_version_key(name), without_rollback_marker(good))
+                store.put(keys.PREVIOUS_VERSIONS.of(name), without_rollback_marker(good))
         return True
 
     query_first_server(servers, save)
@@ -109,12 +106,12 @@ def save_previous_versions(
 
 def _was_deployed_during_stop(store: KvStore, spec: ServiceSpec) -> bool:
     """Return whether a stopped service's version has never run, because its predecessor was saved after the stop."""
-    saved, stop = store.get(keys.previous_version_key(spec.name)), store.get(keys.STOPS + spec.name)
+    saved, stop = store.get(keys.PREVIOUS_VERSIONS.of(spec.name)), store.get(keys.STOPS.of(spec.name))
     return saved.index > stop.index and not spec.rolled_back_from
 
 
-def _read_health(consul: Consul, entries: Sequence[KvEntry] = ()) -> dict[str, ServiceHealth]:
-    return {service.name: service for service in query_services_health(consul, entries).services}
+def _read_health(consul: Consul, values: KvView | None = None) -> dict[str, ServiceHealth]:
+    return {service.name: service for service in query_services_health(consul, values).services}
 
 
 def _version_works(service: ServiceHealth) -> bool:
@@ -130,10 +127,11 @@ def retry_rollouts(servers: Iterable[Remote], revisions: Mapping[str, str]) -> N
     """Make the primary try these revisions, by service, again if they have failed. Raises HostError."""
     store = KvStore(servers)
     for name, revision in revisions.items():
-        entry = store.get(keys.rollout_key(name))
-        record = entry.try_decode(Rollout)
+        key = keys.ROLLOUTS.of(name)
+        values = store.view(key)
+        record = values.get(key)
         if record and record.has_failed and record.revision == revision:
-            store.put(keys.rollout_key(name), record.retried(), index=entry.index)
+            store.put(key, record.retried(), index=values.index(key))
 
 
 def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
@@ -145,13 +143,14 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
     """
     with parsing_host_data(consul.host, "the services in Consul"):
         store = KvStore(consul)
-        published = parse_published(values_by_key(store.get_prefixes(PUBLISHED_PREFIXES)))
+        published = parse_published(store.get_prefixes(PUBLISHED_PREFIXES))
         services = published.services
         if name not in services:
             raise InputError(
                 [f"{name}: service not found; the cluster runs {', '.join(services) or 'nothing'}"], "inv service.list"
             )
-        current, previous = services[name], store.get(keys.previous_version_key(name)).decode(ServiceSpec)
+        key = keys.PREVIOUS_VERSIONS.of(name)
+        current, previous = services[name], store.view(key).get_strict(key)
         if current.group:
             message = f"{name} cannot be rolled back: the members of {current.group.name} change only together, in a deploy"
             raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, _MANUAL_ROLLBACK_HINT)
@@ -180,7 +179,7 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
             service=name,
             changed_keys=changed_version_keys(current, previous),
             application=application_in(published, current.app),
-            writes=(Put(keys.previous_version_key(name), without_rollback_marker(current if works else previous)),),
+            writes=(Put(key, without_rollback_marker(current if works else previous)),),
             undoes_rollback=is_rolled_back(current),
             spec=spec,
             is_running=health.is_reverted and spec.revision == previous.revision,

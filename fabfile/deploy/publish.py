@@ -11,9 +11,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, try_decode
+from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable
+from nexus_agents.protocol.view import KvView
 
 from ..common.errors import OutdatedPlanError, RefusedError
 from ..common.polling import Attempts
@@ -23,7 +24,7 @@ from ..config.model.backups import with_volume_policies
 from ..config.model.service import Published, Services
 from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
 from ..session.consul_client.application_lock import ApplicationLock
-from ..session.consul_client.kv import Delete, KvConflictError, KvEntry, KvStore, Put, values_by_key
+from ..session.consul_client.kv import Delete, KvConflictError, KvStore, Put
 from ..session.consul_client.published_services import (
     PUBLISHED_PREFIXES,
     desired_services_value,
@@ -60,7 +61,7 @@ class ApplicationChange:
 
 def fetch_application(servers: Sequence[Remote], name: str) -> ApplicationState:
     """Return what an application has published. Raises HostError if no server responds."""
-    return application_in(_parse(values_by_key(KvStore(servers).get_prefixes(_PREFIXES))), name)
+    return application_in(_parse(KvStore(servers).get_prefixes(_PREFIXES)), name)
 
 
 def is_same_deploy(first: ApplicationState, second: ApplicationState) -> bool:
@@ -69,7 +70,7 @@ def is_same_deploy(first: ApplicationState, second: ApplicationState) -> bool:
 
 
 def publish_application(
-    fleet: Fleet, servers: Sequence[Remote], change: ApplicationChange, lock: ApplicationLock, known: Sequence[KvEntry] = ()
+    fleet: Fleet, servers: Sequence[Remote], change: ApplicationChange, lock: ApplicationLock, known: KvView | None = None
 ) -> None:
     """Publish the change, and leave the other applications as they are.
 
@@ -86,8 +87,7 @@ def publish_application(
     store, name, has_tried = KvStore(servers), change.after.name, False
     for _ in Attempts(_PUBLISH_TIMEOUT, _RETRY_INTERVAL):
         is_known = bool(known) and not has_tried
-        entries = known if is_known else store.get_prefixes(_PREFIXES)
-        values = values_by_key(entries)
+        values = known if known and is_known else store.get_prefixes(_PREFIXES)
         published = _parse(values)
         current = application_in(published, name)
         if has_tried and is_same_deploy(current, change.after):  # only the response was lost
@@ -96,13 +96,13 @@ def publish_application(
             lock.check()
         if not is_same_deploy(current, change.before):
             break
-        table = try_decode(RouteTable, values.get(keys.ROUTES))
+        table = values.get(keys.ROUTES)
         others = without_application(published, name)
         if (table is None or table.rejected) and (others.services or others.unreadable):
             published = with_served_routes(published, _read_served_routes(fleet))
         if change.services:
             check_conflicts(change.services, published)
-        indexes = {entry.key: entry.index for entry in entries}
+        indexes = {key: values.index(key) for key in values}
         try:
             return store.transact((lock.fence, *plan_writes(published, indexes, change, round(time.time()))))
         except KvConflictError:
@@ -110,7 +110,7 @@ def publish_application(
     raise OutdatedPlanError(f"the application {name}")
 
 
-def _parse(values: Mapping[str, bytes]) -> Published:
+def _parse(values: KvView) -> Published:
     return with_running_services(parse_published(values), values)
 
 
@@ -151,13 +151,13 @@ def plan_writes(
         values[keys.BACKUP_POLICIES] = policies
     if change.hosts:
         values[keys.DESIRED_HOSTS] = change.hosts
-    record_key = keys.APPLICATIONS + application.name
+    record_key = keys.APPLICATIONS.of(application.name)
     record = Put(record_key, application.record) if application.record else Delete(record_key)
     removed = change.before.service_names - application.service_names
-    writes = (*change.writes, *(Delete(keys.STOPS + name) for name in published.stops if name in removed))
+    writes = (*change.writes, *(Delete(keys.STOPS.of(name)) for name in published.stops if name in removed))
     writes += tuple(
-        Delete(keys.UNDONE_RELEASES + n) for n, spec in change.before.specs.items() if n in removed and spec.release
+        Delete(keys.UNDONE_RELEASES.of(n)) for n, spec in change.before.specs.items() if n in removed and spec.release
     )
     joining = (spec for name, spec in application.specs.items() if spec.is_member and name not in published.stops)
-    writes += tuple(Put(keys.STOPS + spec.name, stop) for spec in joining if (stop := published.stops.get(spec.member_of)))
+    writes += tuple(Put(keys.STOPS.of(spec.name), stop) for spec in joining if (stop := published.stops.get(spec.member_of)))
     return (*(Put(key, value, index=indexes.get(key, 0)) for key, value in values.items()), record, *writes)

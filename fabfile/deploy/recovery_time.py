@@ -11,11 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import ReleaseRecord
-from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.timing import format_duration
-from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.concurrency import collect_within
 from ..common.errors import NexusError
@@ -23,7 +19,7 @@ from ..common.formatting import Reporter, format_exact_time
 from ..config.model.application import ApplicationState
 from ..health.queries import manager_remotes
 from ..session.console.output import print_message
-from ..session.consul_client.kv import KvStore, values_by_key
+from ..session.consul_client.kv import KvStore
 from ..session.ssh.fleet import Fleet
 from ..session.ssh.remote import Remote
 from ..storage.backups.model import Archives, Unreadable
@@ -50,12 +46,12 @@ def upload_before_release(
     policies = {volume: policy for volume, policy in application.policies.items() if policy.continuous}
     if not (services and policies):
         return
-    values = values_by_key(KvStore(servers).get_prefixes((keys.OWNERSHIP, keys.VOLUMES)))
-    if not (try_decode(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL).is_owner:
+    values = KvStore(servers).get_prefixes((keys.OWNERSHIP, keys.VOLUMES))
+    if not values.ownership().is_owner:
         return
 
     def upload(volume: str) -> None:
-        placement = try_decode(VolumePlacement, values.get(keys.volume_key(volume)))
+        placement = values.get(keys.VOLUMES.of(volume))
         if placement and placement.host in fleet.remotes:
             upload_wal(fleet[placement.host], volume, policies[volume].destinations, report, UPLOAD_TIMEOUT)
 
@@ -72,7 +68,7 @@ def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
     servers = manager_remotes(fleet)
     with suppress(NexusError):  # the deploy's own error matters more
         store = KvStore(servers)
-        records = ((store.read(keys.release_key(n), ReleaseRecord), plan.after.specs[n]) for n in plan.releasing_services)
+        records = ((store.read(keys.RELEASES.of(n)), plan.after.specs[n]) for n in plan.releasing_services)
         if not (times := [r.at for r, spec in records if r and r.at and r.revision == spec.revision]):
             return
         print_message(f"note: the release command may have changed {', '.join(volumes)}, and nothing has undone that")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
@@ -14,7 +14,7 @@ from ..common.errors import HostError
 from ..common.formatting import Reporter
 from ..config.model.service import Published, Service
 from ..session.console.output import print_message
-from ..session.consul_client.kv import KvEntry, KvStore, Put
+from ..session.consul_client.kv import KvStore, Put
 from ..session.consul_client.published_services import read_published_services
 from ..session.ssh.fleet import Fleet
 from ..session.ssh.remote import Remote
@@ -55,21 +55,19 @@ def fetch_failed_release_commands(servers: Sequence[Remote]) -> tuple[FailedRele
     """Return the failed release commands of the published versions. Raises HostError if no server is reachable."""
     published = (read_published_services(servers) or Published()).services
     revisions = {name: spec.revision for name, spec in published.items()}
-    return tuple(filter(None, (_parse_failure(entry, revisions) for entry in KvStore(servers).get_prefix(keys.RELEASES))))
-
-
-def _parse_failure(entry: KvEntry, revisions: Mapping[str, object]) -> FailedReleaseCommand | None:
-    name, record = entry.key.removeprefix(keys.RELEASES), entry.try_decode(ReleaseRecord)
-    if record is None or record.state is not ReleaseState.FAILED or record.revision != revisions.get(name):
-        return None
-    return FailedReleaseCommand(name, record.host, record.reason, record.revision, entry.index)
+    values = KvStore(servers).get_prefix(keys.RELEASES)
+    return tuple(
+        FailedReleaseCommand(name, record.host, record.reason, record.revision, values.index(keys.RELEASES.of(name)))
+        for name, record in values.all(keys.RELEASES).items()
+        if record.state is ReleaseState.FAILED and record.revision == revisions.get(name)
+    )
 
 
 def retry_failed_releases(servers: Sequence[Remote], services: Iterable[Service]) -> None:
     """Delete the records of these services' failed release commands, so that the primary runs them again."""
     for failure in find_failed_releases(servers, services):
         print_message(f"{failure.service}: retrying its failed release command")
-        KvStore(servers).delete(keys.release_key(failure.service), index=failure.index)
+        KvStore(servers).delete(keys.RELEASES.of(failure.service), index=failure.index)
 
 
 def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> None:
@@ -129,7 +127,7 @@ def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report
     undone = _read_undone(KvStore(servers), [spec.name for spec in specs])
     writes = []
     for spec in (spec for spec in specs if spec.name in undone and not undone[spec.name].is_repaired):
-        key, each = keys.release_key(spec.name), undone[spec.name]
+        key, each = keys.RELEASES.of(spec.name), undone[spec.name]
         if each.record and each.record.state is ReleaseState.RUNNING:  # replacing its record would lose its result
             if each.record.at <= each.marker.started_at:
                 report(f"warning: the release command of {spec.name} is still running; deploy again once it has ended")
@@ -145,18 +143,18 @@ def forget_repaired_releases(servers: Sequence[Remote], names: Collection[str]) 
         return
     for name, each in _read_undone(store, names).items():
         if each.is_repaired:
-            store.delete(keys.UNDONE_RELEASES + name, index=each.marker_index)
+            store.delete(keys.UNDONE_RELEASES.of(name), index=each.marker_index)
 
 
 def _read_undone(store: KvStore, names: Collection[str]) -> dict[str, _Undone]:
-    entries, found = {entry.key: entry for entry in store.get_prefixes((keys.UNDONE_RELEASES, keys.RELEASES))}, {}
-    for name in names:
-        if marker := entries.get(keys.UNDONE_RELEASES + name):
-            record = entries.get(keys.release_key(name))
-            found[name] = _Undone(
-                marker=marker.try_decode(UndoneRelease) or UndoneRelease(),
-                marker_index=marker.index,
-                record=record.try_decode(ReleaseRecord) if record else None,
-                record_index=record.index if record else 0,
-            )
-    return found
+    values = store.get_prefixes((keys.UNDONE_RELEASES, keys.RELEASES))
+    return {
+        name: _Undone(
+            marker=marker,
+            marker_index=values.index(keys.UNDONE_RELEASES.of(name)),
+            record=values.get(keys.RELEASES.of(name)),
+            record_index=values.index(keys.RELEASES.of(name)),
+        )
+        for name in names
+        if (marker := values.get(keys.UNDONE_RELEASES.of(name)))
+    }

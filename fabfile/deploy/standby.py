@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.standby import StandbyRecord
 
@@ -44,7 +43,7 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
         RefusedError: The volumes of the plan's application cannot get a standby. For other applications, this is a warning.
         InputError: A host cannot download btrfs-progs.
     """
-    application, records = plan.application, _parse_records(plan.observed.values)
+    application, records = plan.application, plan.observed.values.all(keys.STANDBY_RECORDS)
     app = application.after.name if application else ""
     wanted = application.services.standby_volumes if application else frozenset()
     others = sorted(name for name, record in records.items() if plan.hosts and record.volumes and name != app)
@@ -76,11 +75,6 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
     return replace(plan, application=application, standbys=tuple(p for p in plans if p.app != app and p.has_changes))
 
 
-def _parse_records(values: Mapping[str, bytes]) -> dict[str, StandbyRecord]:
-    stored = ((key, try_decode(StandbyRecord, values[key])) for key in values if key.startswith(keys.STANDBY_RECORDS))
-    return {key.removeprefix(keys.STANDBY_RECORDS): record for key, record in stored if record}
-
-
 def _planned_workload(fleet: Fleet, plan: DeployPlan) -> Workload | None:
     """Return the workload once the plan is applied, or None if Consul does not respond."""
     before = plan.observed.published or Published()
@@ -102,8 +96,6 @@ def _fetch_state(
     upgraded = {name: image for name, image in images.items() if name in deployed and Requirement.AGENTS in image.lacks}
     for name, image in upgraded.items():
         images[name] = replace(image, lacks=image.lacks - {Requirement.AGENTS})  # the cluster flow installs them first
-    values = plan.observed.values
-    placements = (parse_placement(key, value, 0) for key, value in values.items() if key.startswith(keys.VOLUMES))
     servers = fleet.select(running_managers(fleet.cluster, plan.observed.facts))
     joining = set(wanted) - {name for name in record.volumes if any(name in image.volumes for image in images.values())}
     return StandbyState(
@@ -111,7 +103,9 @@ def _fetch_state(
         record=record,
         images=images,
         workload=workload,
-        placements={placement.name: placement for placement in placements},
+        placements={
+            name: parse_placement(name, stored, 0) for name, stored in plan.observed.values.all(keys.VOLUMES).items()
+        },
         awaiting_data=_find_marked(servers, joining) if plan.observed.published else frozenset(),
     )
 
@@ -119,7 +113,7 @@ def _fetch_state(
 def _find_marked(servers: Sequence[Remote], volumes: Collection[str]) -> frozenset[str]:
     """Return the volumes that a worker has marked as having had data. These volumes must not start empty."""
     stored = KvStore(servers).list_keys(keys.REPORTS) if volumes else ()
-    return frozenset(name for name in volumes for key in stored if key == keys.volume_marker_key(keys.host_of(key), name))
+    return frozenset(name for _, name in keys.VOLUME_MARKERS.names_in(stored) if name in volumes)
 
 
 def apply_standby(

@@ -12,7 +12,7 @@ from functools import partial
 
 from invoke.exceptions import Exit
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind
@@ -279,7 +279,7 @@ def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetecto
     for place, restarts in crashed.items():
         print_message(f"error: {service.name} on {place} crashed after it was ready: {restarts.text}")
     if instance := next((i for i in service.instances if i.place in crashed), None):
-        print_failure_log(fleet, instance.host, keys.instance_name(service.name, instance.slot), service.revision)
+        print_failure_log(fleet, instance.host, naming.instance_name(service.name, instance.slot), service.revision)
     if crashed:
         print_message(f"hint: the change is applied; inv service.logs {service.name} shows the cause")
 
@@ -300,7 +300,7 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
             continue
         broken = [(i.host, i.slot) for i in service.instances if i.current and not (i.passing or i.host_down)]
         for host, slot in (*broken, *((host, 1) for host, _ in service.backoff_hosts))[:1]:
-            print_failure_log(fleet, host, keys.instance_name(service.name, slot), service.revision)
+            print_failure_log(fleet, host, naming.instance_name(service.name, slot), service.revision)
     print_message(f"hint: inv service.list; inv events; inv service.logs {not_ready[0] if len(not_ready) == 1 else 'NAME'}")
     failing = {i.host for service in pending for i in service.instances if i.check_output}
     probes, _ = probe_routers([fleet[host] for host in sorted(failing) if host in fleet.remotes], health.network)

@@ -13,28 +13,16 @@ from nexus_agents.protocol.backup_health import (
     DrillHealth,
     RepositoryHealth,
     VolumeBackups,
-    evaluate_backups,
     format_age,
 )
 from nexus_agents.protocol.backups import Failure
 from nexus_agents.protocol.codec import to_data
 
 from ..common.formatting import format_second
-from ..session.consul_client.kv import KvEntry
 from .problems import Problem, ProblemKind
 
 BACKUP_COLUMNS = ("backup of", "to", "state", "last good backup", "last proven restore")
 _GAP_NOTE_PERIOD = 86400.0  # seconds
-
-
-def parse_backup_health(entries: Iterable[KvEntry], now: float) -> BackupHealth | None:
-    """Call `evaluate_backups` on KV entries."""
-    by_key = {entry.key: entry for entry in entries}
-
-    def read[T](message_type: type[T], key: str) -> T | None:
-        return by_key[key].try_decode(message_type) if key in by_key else None
-
-    return evaluate_backups(read, now)
 
 
 def backup_problems(health: BackupHealth) -> Iterator[Problem]:

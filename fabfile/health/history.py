@@ -13,14 +13,15 @@ A `Trace` combines both. Drills, gamedays and `inv verify --history` all check t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations, pairwise
 from typing import Any
 
-from nexus_agents.protocol import leadership
+from nexus_agents.protocol import keys, leadership
 from nexus_agents.protocol.codec import to_data, try_decode
 from nexus_agents.protocol.leadership import Event, EventKind
+from nexus_agents.protocol.view import KvView
 
 from ..common.formatting import format_utc, pluralize
 from .guarantees import Violation
@@ -73,12 +74,14 @@ def parse_actions(events: Iterable[LoggedEvent]) -> tuple[PrimaryAction, ...]:
     return _sort_actions(PrimaryAction(order, float(e.at), e.epoch, e.host, e.session, str(e.kind)) for order, e in ordered)
 
 
-def parse_event(order: int, text: str | bytes | None, key: str = "") -> LoggedEvent:
-    """Decode one entry of the event log.
+def parse_events(values: KvView, skip: Container[str] = ()) -> list[LoggedEvent]:
+    """Return the entries of the event log in the order of their creation, except those with the keys in `skip`.
 
     A damaged entry becomes a placeholder in epoch 0, so that the others stay readable and the history check reports it.
     """
-    return LoggedEvent(order, try_decode(Event, text) or _UNREADABLE, key)
+    new = (key for key in values.keys_of(keys.EVENTS).values() if key not in skip)
+    events = (LoggedEvent(values.entry(key).create_index, values.get(key) or _UNREADABLE, str(key)) for key in new)
+    return sorted(events, key=lambda event: event.order)
 
 
 def from_first_election(actions: Sequence[PrimaryAction]) -> tuple[PrimaryAction, ...]:

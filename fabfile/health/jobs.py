@@ -7,10 +7,10 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.jobs import JobState, PastRun
 from nexus_agents.protocol.service_health import failed_run
 from nexus_agents.protocol.spec import Schedule, ServiceSpec
+from nexus_agents.protocol.view import KvView
 
 from ..common.formatting import sanitize_line
 
@@ -76,13 +76,13 @@ class JobHealth:
         }
 
 
-def parse_jobs(specs: Mapping[str, ServiceSpec], values: Mapping[str, Any], live: Collection[str]) -> dict[str, JobHealth]:
-    """Return the health of each scheduled service, given the decoded KV values by key and the hosts that are up.
+def parse_jobs(specs: Mapping[str, ServiceSpec], values: KvView, live: Collection[str]) -> dict[str, JobHealth]:
+    """Return the health of each scheduled service, given the hosts that are up.
 
     Invalid values count as missing.
     """
     return {
-        name: _parse_job(spec.schedule, try_from_data(JobState, values.get(keys.job_key(name))) or JobState(), live)
+        name: _parse_job(spec.schedule, values.get(keys.JOBS.of(name)) or JobState(), live)
         for name, spec in specs.items()
         if spec.schedule
     }

@@ -7,9 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from nexus_agents.protocol import hosts, keys
-from nexus_agents.protocol.codec import try_from_data
-from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus
-from nexus_agents.protocol.monitoring import DrillHold
+from nexus_agents.protocol.hosts import DrainPurpose, HostRequestStatus
+from nexus_agents.protocol.view import KvView
 
 from ..common.formatting import format_local_time, sanitize_line
 
@@ -87,7 +86,7 @@ class DrainedHost:
 
 
 def parse_drained_hosts(
-    values: Mapping[str, Any],
+    values: KvView,
     status: HostRequestStatus,
     assignments: Mapping[str, Collection[str]],
     reports: Mapping[str, Collection[str]],
@@ -95,15 +94,13 @@ def parse_drained_hosts(
     """Return the drained hosts, sorted by name.
 
     Args:
-        values: The decoded KV values by key.
         status: The primary's response to the host requests.
         assignments: The names of the services assigned to each host.
         reports: The names of the services that each live host reports.
     """
-    drained, suffix = [], f"/{keys.DRAINED}"
-    for key in sorted(key for key in values if key.startswith(keys.HOST_REQUESTS) and key.endswith(suffix)):
-        host = key.removeprefix(keys.HOST_REQUESTS).removesuffix(suffix)
-        drain, acknowledged = try_from_data(Drain, values[key]) or Drain(), status.drain_of(host)
+    drained = []
+    for host, drain in values.all(keys.DRAINS).items():
+        acknowledged = status.drain_of(host)
         remaining = {sanitize_line(name): entry for name, entry in acknowledged.remaining.items()} if acknowledged else {}
         names = {*remaining, *map(sanitize_line, assignments.get(host, ())), *map(sanitize_line, reports.get(host, ()))}
         drained.append(
@@ -138,14 +135,13 @@ def _remaining_services(names: Iterable[str], remaining: Mapping[str, hosts.Rema
         yield RemainingService(name, sanitize_line(entry.reason), entry.stuck)
 
 
-def parse_drill_hold(values: Mapping[str, Any]) -> str:
-    """Describe the hold on drills, given the decoded KV values by key. Return an empty string if there is none.
+def parse_drill_hold(values: KvView) -> str:
+    """Describe the hold on drills. Return an empty string if there is none.
 
     Each drill checks the hold before it injects a fault. The key's presence is enough: an invalid value also blocks drills.
     """
-    if keys.DRILL_HOLD not in values:
+    if (hold := values.get(keys.DRILL_HOLD)) is None:
         return ""
-    hold = try_from_data(DrillHold, values[keys.DRILL_HOLD]) or DrillHold()
     reason, requested_by = sanitize_line(hold.reason), sanitize_line(hold.requested_by)
     detail = f"{reason} ({requested_by})" if reason and requested_by else reason or requested_by
     since = f" since {format_local_time(hold.since, '%Y-%m-%d %H:%M')}" if hold.since else ""

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
-from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import try_from_data
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.network import (
     AddressLedger,
     DesiredHosts,
@@ -20,6 +18,7 @@ from nexus_agents.protocol.network import (
     endpoint_states,
 )
 from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.view import KvView
 
 from ..common.formatting import sanitize_line
 
@@ -75,7 +74,7 @@ class NetworkHealth:
 
     def is_routed(self, service: str, host: str, slot: int) -> bool:
         """Return whether an instance receives its service's traffic. True if the service has no address."""
-        instance = keys.instance_name(service, slot)
+        instance = naming.instance_name(service, slot)
         return service not in self.passing or any((e.host, e.instance) == (host, instance) for e in self.passing[service])
 
     def taken_addresses(self) -> set[str]:
@@ -86,18 +85,18 @@ class NetworkHealth:
         return {address for address in self.ledger.owners if address not in withdrawn or withdrawn[address] > oldest}
 
 
-def parse_network_health(values: Mapping[str, Any], live: Collection[str], routes: Collection[Route] = ()) -> NetworkHealth:
-    """Evaluate the decoded KV values by key, given the hosts that are up. Invalid values count as missing."""
-    hosts = try_from_data(DesiredHosts, values.get(keys.DESIRED_HOSTS))
-    table = try_from_data(NetworkTable, values.get(keys.NETWORK_TABLE))
+def parse_network_health(values: KvView, live: Collection[str], routes: Collection[Route] = ()) -> NetworkHealth:
+    """Evaluate the network, given the hosts that are up. Invalid values count as missing."""
+    hosts = values.get(keys.DESIRED_HOSTS)
+    table = values.get(keys.NETWORK_TABLE)
     if table is None:
         return NetworkHealth(hosts)
-    health = {host: try_from_data(HostHealth, values.get(keys.health_key(host))) or HostHealth() for host in table.hosts}
+    health = {host: values.get(keys.INSTANCE_HEALTH.of(host)) or HostHealth() for host in table.hosts}
     return NetworkHealth(
         preferred_hosts={r.service: database_hosts(table, r.near, health, live) for r in routes if r.near},
         hosts=hosts,
         table=table,
-        ledger=try_from_data(AddressLedger, values.get(keys.ADDRESS_LEDGER)),
+        ledger=values.get(keys.ADDRESS_LEDGER),
         passing={
             name: tuple(
                 e for e, state in endpoint_states(entry, health, live, table.offline_hosts) if state is EndpointState.PASSING
@@ -108,7 +107,7 @@ def parse_network_health(values: Mapping[str, Any], live: Collection[str], route
             TableConfirmation(
                 host=name,
                 agent=agent,
-                version=try_from_data(TableVersion, values.get(keys.confirmation_key(name, agent))) or TableVersion(),
+                version=values.get(keys.CONFIRMATIONS.of(name, agent)) or TableVersion(),
                 host_down=name not in live,
             )
             for name, host in sorted((hosts or table).hosts.items())  # a new host may not be in the table yet

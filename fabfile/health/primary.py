@@ -16,7 +16,7 @@ from ..session.consul_client.api import Consul, query_first_server
 from ..session.consul_client.kv import KvStore
 from ..session.ssh.fleet import Fleet
 from ..session.ssh.remote import Remote
-from .history import LoggedEvent, parse_event
+from .history import LoggedEvent, parse_events
 from .queries import fetch_services_health, manager_remotes
 
 HANDOVER_TIMEOUT = 20.0  # seconds; a handover normally takes less than one
@@ -87,11 +87,9 @@ def fetch_events(fleet: Fleet, forever: bool) -> Iterator[LoggedEvent]:
         HostError: No manager has a Raft leader.
     """
     store, seen_keys = KvStore(manager_remotes(fleet)), set[str]()
-    for entries in store.watch_prefix(keys.EVENTS):
-        for entry in sorted(entries, key=lambda entry: entry.create_index):
-            if entry.key not in seen_keys:
-                seen_keys.add(entry.key)
-                yield parse_event(entry.create_index, entry.value, entry.key)
+    for values in store.watch_prefix(keys.EVENTS):
+        yield from parse_events(values, skip=seen_keys)
+        seen_keys.update(values)
         if not forever:
             return
 

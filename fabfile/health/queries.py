@@ -8,31 +8,24 @@ from dataclasses import replace
 from typing import Any
 
 from nexus_agents.protocol.applications import DEFAULT_APP
-from nexus_agents.protocol.backup_health import BackupHealth
-from nexus_agents.protocol.keys import (
-    BACKUP_HEALTH_INPUTS,
-    BACKUP_POLICIES,
-    CATALOG_NODE,
-    DELIVERY_NEEDS,
-    INSTANCE_PREFIX,
-    ROUTES,
-    VOLUMES,
-)
-from nexus_agents.protocol.routes import Route, RouteTable
+from nexus_agents.protocol.backup_health import BackupHealth, evaluate_backups
+from nexus_agents.protocol.keys import BACKUP_HEALTH_INPUTS, DELIVERY_NEEDS, ROUTES, VOLUMES
+from nexus_agents.protocol.naming import CATALOG_NODE, INSTANCE_PREFIX
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.standby import StandbyHealth
+from nexus_agents.protocol.view import KvView
 
 from ..common.errors import HostError, InputError, parsing_host_data
 from ..session.artifacts.model import parse_version
 from ..session.console.names import NameScope
 from ..session.consul_client.acl_drift import detect_acl_drift
 from ..session.consul_client.api import Consul, parse_member_liveness, query_first_server
-from ..session.consul_client.kv import KvEntry, KvStore, json_by_key
+from ..session.consul_client.kv import KvStore
 from ..session.facts.model import Facts
 from ..session.ssh.fleet import Fleet
 from ..session.ssh.remote import Remote
 from ..session.workspace.vault.store import Vault
 from .agent_releases import CURRENT_RELEASE, fetch_releases
-from .backups import parse_backup_health
 from .delivery import parse_gaps
 from .model import ClusterHealth, ConsulStatus, evaluate_health
 from .postgres.members import query_members
@@ -130,8 +123,8 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     raft = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
     leader = next((s["Node"] for s in raft if s["Leader"]), None)
     health = consul.request("GET", "/v1/health/state/any?stale")
-    entries = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS, DELIVERY_NEEDS))
-    services = parse_services_health(entries, health, time.time())
+    values = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS, DELIVERY_NEEDS))
+    services = parse_services_health(values, health, time.time())
     return ConsulStatus(
         remote.host.name,
         leader,
@@ -140,20 +133,14 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
         count_unmanaged_services(health),
         services,
         node_id_conflicts=find_node_id_conflicts(members, consul.request("GET", "/v1/catalog/nodes?stale")),
-        backups=_backup_health(entries),
-        gaps=parse_gaps(json_by_key(entries), services.epoch, time.time()),
+        backups=evaluate_backups(values, time.time()),
+        gaps=parse_gaps(values, services.epoch, time.time()),
     )
 
 
 def fetch_backup_health(servers: Iterable[Remote]) -> BackupHealth | None:
     """Fetch the health of all backups, or None if they are not enabled. Raises HostError if no server responds."""
-    return _backup_health(KvStore(servers).get_prefixes((VOLUMES, *BACKUP_HEALTH_INPUTS)))
-
-
-def _backup_health(entries: Sequence[KvEntry]) -> BackupHealth | None:
-    if not any(entry.key == BACKUP_POLICIES for entry in entries):
-        return None
-    return parse_backup_health(entries, time.time())
+    return evaluate_backups(KvStore(servers).get_prefixes((VOLUMES, *BACKUP_HEALTH_INPUTS)), time.time())
 
 
 def count_unmanaged_services(checks: Sequence[Mapping[str, Any]]) -> dict[str, tuple[int, int]]:
@@ -192,13 +179,13 @@ def fetch_services_health(servers: Iterable[Remote]) -> ServicesHealth:
     return query_first_server(servers, query_services_health)
 
 
-def query_services_health(consul: Consul, known: Sequence[KvEntry] = ()) -> ServicesHealth:
+def query_services_health(consul: Consul, known: KvView | None = None) -> ServicesHealth:
     """Fetch the health of all services from one server. Raises HostError if a request fails.
 
     `known` has the entries under `KV_PREFIXES`, if they have just been read.
     """
-    entries = known or KvStore(consul).get_prefixes(KV_PREFIXES)
-    return parse_services_health(entries, consul.request("GET", "/v1/health/state/any"), time.time())
+    values = known or KvStore(consul).get_prefixes(KV_PREFIXES)
+    return parse_services_health(values, consul.request("GET", "/v1/health/state/any"), time.time())
 
 
 def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:
@@ -206,7 +193,7 @@ def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:
     if status.server is None or not status.services_health.services:
         return ()
     try:
-        table = KvStore([fleet[status.server]], stale=True).read(ROUTES, RouteTable)
+        table = KvStore([fleet[status.server]], stale=True).read(ROUTES)
     except HostError:
         return ()
     return table.routes if table else ()

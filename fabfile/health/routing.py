@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, application_domain, resolver_address
@@ -138,7 +138,7 @@ def find_loopback_listeners(network: NetworkHealth, probes: Mapping[str, Routing
             port = endpoint.target_port(endpoint.port)
             listeners = probes.get(endpoint.host, RoutingProbe()).listeners.get(endpoint.address, Listeners())
             if port in listeners.loopback and port not in listeners.reachable:
-                places.setdefault(port, set()).add(keys.instance_place(endpoint.host, keys.slot_of(endpoint.instance)))
+                places.setdefault(port, set()).add(naming.instance_place(endpoint.host, naming.slot_of(endpoint.instance)))
         for port, found in places.items():
             values = {"name": name, "places": join_truncated(sorted(found), _MAX_LISTED), "port": str(port)}
             yield Problem(ProblemKind.LOOPBACK_ONLY, values)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import to_data
@@ -63,7 +63,7 @@ class InstanceHealth:
         paused: Whether placement is paused on its host.
         layers: The pulled and the total layers of an image pull, if known.
         host_down: Whether its host has failed or left in Consul.
-        slot: Distinguishes the service's instances on one host; see `keys.instance_name`.
+        slot: Distinguishes the service's instances on one host; see `naming.instance_name`.
         address: Its own address, as assigned by the primary. None on the host's network, and without a network.
         check_output: Why its check fails, or empty.
         remark: What the passing check of a database reports.
@@ -87,7 +87,7 @@ class InstanceHealth:
     @property
     def place(self) -> str:
         """Its name among the service's instances, such as `w1` or `w1/2`."""
-        return keys.instance_place(self.host, self.slot)
+        return naming.instance_place(self.host, self.slot)
 
     @property
     def label(self) -> str:
@@ -337,7 +337,7 @@ class ServiceHealth:
             "hosts": [i.host for i in self.instances if i.passing],
             "instances": [
                 {"host": i.host, "state": str(i.state), "passing": i.passing, "note": i.note}
-                | {"instance": keys.instance_name(self.name, i.slot), "address": i.address}
+                | {"instance": naming.instance_name(self.name, i.slot), "address": i.address}
                 | ({"check_output": i.check_output} if i.check_output else {})
                 | ({"remark": to_data(i.remark)} if i.remark else {})
                 | ({"restarts": asdict(i.restarts)} if i.restarts else {})

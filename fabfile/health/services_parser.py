@@ -3,40 +3,31 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.applications import DEFAULT_APP, environment_names
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
-from nexus_agents.protocol.capacity import Shortage
-from nexus_agents.protocol.codec import try_from_data, valid_entries
 from nexus_agents.protocol.delivery import Cause, DeliveryReport
-from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
-from nexus_agents.protocol.leadership import PrimaryLock
-from nexus_agents.protocol.network import DesiredHosts
-from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport, stale_hosts
-from nexus_agents.protocol.responses import RecentResponses, ResponseCount, failing_services
-from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.responses import ResponseCount, failing_services
 from nexus_agents.protocol.service_health import AssignedInstance, as_count, assigned_instances, desired_count
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.standby import evaluate_standbys
 from nexus_agents.protocol.stops import StopStatus
-from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
+from nexus_agents.protocol.view import KvView
+from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.formatting import sanitize_line
 from ..config.model.overrides import list_overrides
-from ..config.model.record import ApplicationRecord
 from ..config.placement.capacity import Workload
-from ..session.consul_client.kv import KvEntry, json_by_key, values_by_key
-from ..session.consul_client.published_services import parse_stops
 from .jobs import parse_jobs
 from .maintenance import parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import parse_network_health
 from .services import HeldVolume, InstanceHealth, RecentRestarts, RunningRelease, ServiceHealth, ServicesHealth
-from .standbys import parse_standbys
 from .updates import Update, parse_updates
 
 KV_PREFIXES = (
@@ -76,41 +67,34 @@ KV_PREFIXES = (
 _STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
 
 
-def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[str, Any]], now: float = 0) -> ServicesHealth:
+def parse_services_health(values: KvView, checks: Sequence[Mapping[str, Any]], now: float = 0) -> ServicesHealth:
     """Evaluate the health of all services from two responses of Consul's HTTP API.
 
     Args:
-        entries: The KV entries under `KV_PREFIXES`.
+        values: A view of `KV_PREFIXES`.
         checks: All health checks.
         now: The current Unix time, for the age of standby copies. If omitted, each age is as of the last report.
     """
-    entries = list(entries)
-    values = json_by_key(entries)
-    assignments = _by_host(Assignment, keys.assignment_key, values)
-    reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
-    routes = table.routes if (table := try_from_data(RouteTable, values.get(keys.ROUTES))) else ()
+    assignments = values.all(keys.ASSIGNMENTS)
+    reports, live = values.all(keys.REPORTS), live_hosts(checks)
+    routes = table.routes if (table := values.get(keys.ROUTES)) else ()
     network = parse_network_health(values, live, routes)
-    desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
-    replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
-    waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
-    shortages = valid_entries(Shortage, values.get(keys.SHORTAGES))
+    desired = values.get(keys.DESIRED_SERVICES) or DesiredServices(services={})
+    replica_counts = values.mapping(keys.REPLICA_COUNTS)
+    waiting = values.mapping(keys.BLOCKED_SERVICES)
+    shortages = values.mapping(keys.SHORTAGES)
     assigned = [spec for assignment in assignments.values() for spec in assignment.services.values()]
     apps = {spec.name: spec.app for spec in (*assigned, *desired.services.values())}  # a removed service may still run
     updates = parse_updates(desired.services, assigned, waiting, values)
     desired = replace(desired, services={name: update.spec for name, update in updates.items() if update.spec})
-    anonymous = valid_entries(AnonymousVolumes, values.get(keys.ANONYMOUS_VOLUMES))
-    requests = try_from_data(HostRequestStatus, values.get(keys.HOST_REQUEST_STATUS)) or HostRequestStatus()
-    volumes = {
-        key.removeprefix(keys.VOLUMES): try_from_data(VolumePlacement, value) or VolumePlacement()
-        for key, value in values.items()
-        if key.startswith(keys.VOLUMES)
-    }
-    lock_sessions = {entry.session for entry in entries if entry.key.startswith(keys.APPLICATION_LOCKS)}
+    anonymous = values.mapping(keys.ANONYMOUS_VOLUMES)
+    requests = values.get(keys.HOST_REQUEST_STATUS) or HostRequestStatus()
+    volumes, lock_sessions = values.all(keys.VOLUMES), values.application_lock_sessions()
     services, jobs, paused = [], parse_jobs(desired.services, values, live), parse_pauses(requests)
-    marked = valid_entries(float, values.get(keys.STALE_REPORTS))
+    marked = values.mapping(keys.STALE_REPORTS)
     instances = assigned_instances(assignments, reports, live, marked)
     stopping = frozenset(
-        keys.service_of(name)
+        naming.service_of(name)
         for host in (reports.keys() & live) - stale_hosts(reports, marked)
         for name, report in reports[host].services.items()
         if report.state is InstanceState.STOPPING and name not in jobs
@@ -118,21 +102,21 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     drained = parse_drained_hosts(
         values,
         requests,
-        {host: set(map(keys.service_of, _names(assignment))) for host, assignment in assignments.items()},
-        {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
+        {host: set(map(naming.service_of, _names(assignment))) for host, assignment in assignments.items()},
+        {host: set(map(naming.service_of, report.services)) for host, report in reports.items() if host in live},
     )
-    stops = parse_stops(values_by_key(entries))
+    stops = values.all(keys.STOPS)
     overrides = list_overrides(desired.services, routes, stops)
-    applied = try_from_data(StopStatus, values.get(keys.STOP_STATUS)) or StopStatus()
+    applied = values.get(keys.STOP_STATUS) or StopStatus()
     idle, occupied = stops.keys() | applied.unstarted, _hosts_by_service(assignments, reports, values)
     failing = _failing_services(values, live)
-    records = (try_from_data(ApplicationRecord, value) for key, value in values.items() if key.startswith(keys.APPLICATIONS))
-    disposable = {name for record in records if record for name, settings in record.settings.items() if settings.disposable}
+    records = values.all(keys.APPLICATIONS).values()
+    disposable = {name for record in records for name, settings in record.settings.items() if settings.disposable}
     for name in sorted({*_names(desired), *instances}):
         update = updates.get(name, Update())
         spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
         count = desired_count(spec, replica_counts.get(name)) if spec and name not in idle else 0
-        release, deferral = try_from_data(ReleaseRecord, values.get(keys.release_key(name))), applied.deferred.get(name)
+        release, deferral = values.get(keys.RELEASES.of(name)), applied.deferred.get(name)
         if spec and deferral:
             spec = replace(spec, revision=deferral.revision)
         services.append(
@@ -140,7 +124,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 name,
                 count,
                 () if name in jobs else tuple(_instance_health(i, spec, i.host in paused) for i in instances.get(name, ())),
-                backoff_hosts=_backoff_hosts(values.get(keys.PLACEMENT_FAILURES), name),
+                backoff_hosts=_backoff_hosts(values.mapping(keys.PLACEMENT_FAILURES).get(name, {})),
                 waiting_reason="" if update.is_postponed else reason,
                 postponed_reason=reason if update.is_postponed else "",
                 release_command_host=_release_command_host(spec, release),
@@ -169,23 +153,23 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 unconfirmed_hosts=tuple(sorted(occupied[name] - live)),
             )
         )
-    epoch = as_count(try_from_data(int, values.get(keys.EPOCH)))
+    epoch = as_count(values.get(keys.EPOCH))
     drill_hold = parse_drill_hold(values)
     hosts = network.hosts.hosts if network.hosts else {}
     passing = {(service.name, i.host) for service in services for i in service.instances if i.passing}
-    standbys = parse_standbys(values, now)
+    standbys = evaluate_standbys(values, now)
     return ServicesHealth(
         tuple(services),
-        _parse_primary(entries),
+        lock.host if (lock := values.primary()) else None,
         epoch,
         drained,
         paused,
         drill_hold,
         network,
-        dns=try_from_data(DnsStatus, values.get(keys.DNS_STATUS)),
-        ownership=try_from_data(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL,
+        dns=values.get(keys.DNS_STATUS),
+        ownership=values.ownership(),
         stopping=stopping,
-        fetching=frozenset(host for host in live if _is_fetching(values.get(keys.delivery_report_key(host)))),
+        fetching=frozenset(host for host in live if _is_fetching(values.get(keys.DELIVERY_REPORTS.of(host)))),
         reported_at={host: report.at for host, report in reports.items()},
         standbys=standbys,
         workload=Workload(
@@ -207,14 +191,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     )
 
 
-def _by_host[T](message_type: type[T], key_of: Callable[[str], str], values: Mapping[str, Any]) -> dict[str, T]:
-    """Decode each host's message, and skip the damaged ones. `key_of` returns a host's key."""
-    hosts = (keys.host_of(key) for key in values if key.count("/") == 3 and key == key_of(keys.host_of(key)))
-    return {host: message for host in hosts if (message := try_from_data(message_type, values[key_of(host)]))}
-
-
-def _is_fetching(value: object) -> bool:
-    report = try_from_data(DeliveryReport, value)
+def _is_fetching(report: DeliveryReport | None) -> bool:
     return report is not None and any(missing.cause is Cause.FETCHING for missing in report.missing.values())
 
 
@@ -224,16 +201,16 @@ def _names(message: Assignment | DesiredServices) -> set[str]:
 
 
 def _hosts_by_service(
-    assignments: Mapping[str, Assignment], reports: Mapping[str, WorkerReport], values: Mapping[str, Any]
+    assignments: Mapping[str, Assignment], reports: Mapping[str, WorkerReport], values: KvView
 ) -> defaultdict[str, set[str]]:
     """Return the hosts on which each service may have a process."""
     hosts = defaultdict[str, set[str]](set)
     for host, assignment in assignments.items():
         for instance in (*_names(assignment), *(reports[host].services if host in reports else ())):
-            hosts[keys.service_of(instance)].add(host)
-    for key in (key for key in values if key.startswith(keys.RELEASES)):
-        if (release := try_from_data(ReleaseRecord, values[key])) and release.state is ReleaseState.RUNNING:
-            hosts[key.removeprefix(keys.RELEASES)].add(release.host)
+            hosts[naming.service_of(instance)].add(host)
+    for name, release in values.all(keys.RELEASES).items():
+        if release.state is ReleaseState.RUNNING:
+            hosts[name].add(release.host)
     return hosts
 
 
@@ -254,13 +231,6 @@ def _needs_release(spec: ServiceSpec | None, release: ReleaseRecord | None) -> b
     return release is None or (release.revision, release.state) != (spec.revision, ReleaseState.DONE)
 
 
-def _parse_primary(entries: Sequence[KvEntry]) -> str | None:
-    """Return the primary's host. The lock's value names the last holder, so it counts only while a session holds it."""
-    entry = next((e for e in entries if e.key == keys.PRIMARY_LOCK and e.session), None)
-    lock = entry.try_decode(PrimaryLock) if entry else None
-    return lock.host if lock else None
-
-
 def _instance_health(assigned: AssignedInstance, spec: ServiceSpec | None, is_paused: bool) -> InstanceHealth:
     """Describe an assigned instance. `spec` is the desired version."""
     report, restarts = assigned.report, _recent_restarts(assigned.report)
@@ -273,7 +243,7 @@ def _instance_health(assigned: AssignedInstance, spec: ServiceSpec | None, is_pa
         paused=is_paused,
         restarts=restarts,
         host_down=assigned.host_down,
-        slot=keys.slot_of(assigned.name),
+        slot=naming.slot_of(assigned.name),
         address=address,
     )
     if not assigned.is_observed:
@@ -315,8 +285,7 @@ def _running_release(spec: ServiceSpec | None, release: ReleaseRecord | None) ->
     return RunningRelease(sanitize_line(release.host), release.at, times_out_at, release.revision == spec.revision)
 
 
-def _backoff_hosts(all_failures: object, service: str) -> tuple[tuple[str, str], ...]:
-    failures = valid_entries(PlacementFailure, all_failures.get(service) if isinstance(all_failures, dict) else None)
+def _backoff_hosts(failures: Mapping[str, PlacementFailure]) -> tuple[tuple[str, str], ...]:
     return tuple((host, sanitize_line(failures[host].reason)) for host in sorted(failures))
 
 
@@ -335,8 +304,8 @@ def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
     return {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"}
 
 
-def _failing_services(values: Mapping[str, Any], live: Collection[str]) -> dict[str, ResponseCount]:
-    listed = try_from_data(DesiredHosts, values.get(keys.DESIRED_HOSTS))
+def _failing_services(values: KvView, live: Collection[str]) -> dict[str, ResponseCount]:
+    listed = values.get(keys.DESIRED_HOSTS)
     balancers = (name for name, host in (listed.hosts if listed else {}).items() if "loadbalancer" in host.roles)
-    reports = (try_from_data(RecentResponses, values.get(keys.RESPONSES + name)) for name in balancers if name in live)
+    reports = (values.get(keys.RESPONSES.of(name)) for name in balancers if name in live)
     return failing_services(filter(None, reports))

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
 from nexus_agents.protocol.backup_health import BackupHealth
-from nexus_agents.protocol.codec import try_from_data
-from nexus_agents.protocol.standby import StandbyHealth, evaluate_standbys
+from nexus_agents.protocol.standby import StandbyHealth
 from nexus_agents.protocol.timing import format_duration
 
 from ..common.formatting import sanitize_line
@@ -17,11 +16,6 @@ from .newest_data import find_newer_backups, recovery_commands
 from .problems import Problem, ProblemKind
 
 STANDBY_COLUMNS = ["standby volumes", "host", "standby", "age of the copy", "writes"]
-
-
-def parse_standbys(values: Mapping[str, Any], now: float) -> tuple[StandbyHealth, ...]:
-    """Return the health of each application's standby, from Consul's decoded values by key. `now` is in Unix seconds."""
-    return evaluate_standbys(values, lambda message_type, key: try_from_data(message_type, values.get(key)), now)
 
 
 def describe_age(standby: StandbyHealth) -> str:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
-from typing import Any
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.view import KvView
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,13 +32,13 @@ def parse_updates(
     desired: Mapping[str, ServiceSpec],
     assigned: Collection[ServiceSpec],
     blocked: Collection[str],
-    values: Mapping[str, Any],
+    values: KvView,
 ) -> dict[str, Update]:
-    """Return the update of each desired service, given the names in `keys.BLOCKED_SERVICES` and the KV values by key."""
-    approved = {name: try_from_data(ServiceSpec, values.get(keys.approved_version_key(name))) for name in desired}
+    """Return the update of each desired service, given the names in `keys.BLOCKED_SERVICES`."""
+    approved = {name: values.get(keys.APPROVED_VERSIONS.of(name)) for name in desired}
     updates = {}
     for name, spec in desired.items():
-        record = try_from_data(Rollout, values.get(keys.rollout_key(name)))
+        record = values.get(keys.ROLLOUTS.of(name))
         if record and record.revision == spec.revision:
             updates[name] = Update(running_spec(spec, record), record)
         else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.monitoring import STATS_FILE, InstanceStats, WorkerStats
 
@@ -46,7 +46,7 @@ def fetch_usage(fleet: Fleet, health: ServicesHealth) -> dict[str, Usage]:
 
 def sum_usage(health: ServicesHealth, workers: Iterable[Mapping[str, InstanceStats]]) -> dict[str, Usage]:
     """Add up the instances by listed service. A replicated database includes its members and proxies."""
-    instances, totals = [(keys.service_of(name), stats) for worker in workers for name, stats in worker.items()], {}
+    instances, totals = [(naming.service_of(name), stats) for worker in workers for name, stats in worker.items()], {}
     for service, database in listed_services(health):
         names = {part.name for part in (database.services if database else (service,))}
         cpu = [stats.cpu_percent for name, stats in instances if name in names and stats.cpu_percent is not None]

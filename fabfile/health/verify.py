@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import RolloutState
-from nexus_agents.protocol.routes import RouteTable
 
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import pluralize
@@ -289,7 +288,7 @@ def probe_ports(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str
 
 def _routed_services(consul: Consul) -> list[str]:
     """Return the services that the load balancers route to or use for forward authentication."""
-    table = KvStore(consul, stale=True).get(keys.ROUTES).decode(RouteTable)  # None: nothing was ever published
+    table = KvStore(consul, stale=True).view(keys.ROUTES).get_strict(keys.ROUTES)  # None: nothing was ever published
     routes = table.routes if table else ()
     auth_services = {route.forward_auth.service for route in routes if route.forward_auth}
     return sorted({route.service for route in routes} | auth_services)

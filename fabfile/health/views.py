@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.formatting import format_local_time
@@ -124,7 +124,7 @@ def print_instance_table(service: ServiceHealth, *members: ServiceHealth) -> Non
     rows = [
         [
             f"{i.host}/{i.slot}",
-            keys.instance_name(s.name, i.slot),
+            naming.instance_name(s.name, i.slot),
             i.address or "-",
             _instance_label(s, i),
             "yes" if i.passing else "no",

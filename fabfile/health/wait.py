@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import RolloutState
@@ -96,7 +96,7 @@ class _EarlierReleases:
             left = format_duration(max(1.0, release.times_out_at - now))
             limit = f", which times out in about {left}" if release.times_out_at else ""
             yield f"{service.name} is waiting for an earlier release command on {release.host}{limit}"
-            stop = f"systemctl stop {keys.release_unit(service.name)}"
+            stop = f"systemctl stop {naming.release_unit(service.name)}"
             yield f"if that is safe, end it: inv host.exec {release.host} -- {stop}"
 
 
@@ -328,7 +328,7 @@ def _is_stuck(service: ServiceHealth) -> bool:
 
 def restart_instance(fleet: Fleet, name: str, instance: InstanceHealth, seconds: float) -> None:
     """Restart one instance and wait for it to pass its checks. Raises HostError if that takes more than `seconds`."""
-    host, instance_name = instance.host, keys.instance_name(name, instance.slot)
+    host, instance_name = instance.host, naming.instance_name(name, instance.slot)
     result = fleet[host].run_script(load_shell_script("restart"), "", instance_name, timeout=600)
     if result.code != 0:
         raise HostError(host, f"{instance_name} failed to restart: {result.stderr.strip()}", f"inv service.logs {name}")

@@ -200,7 +200,7 @@ class _Benchmark:
 
     def _report(self) -> BackupReport:
         time.sleep(0.5)  # frequent queries would slow down the backup
-        return decode(BackupReport, self._lab.consul("m1", f"kv get {keys.backup_report_key(self.host, VOLUME)}"))
+        return decode(BackupReport, self._lab.consul("m1", f"kv get {keys.BACKUP_REPORTS.of(self.host, VOLUME)}"))
 
     def _await_backup(self, since: float) -> None:
         def has_succeeded() -> bool:

@@ -15,7 +15,7 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
 from fabfile.lab import compose, demo_services
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from tests.e2e.support import volumes
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import (
@@ -184,7 +184,7 @@ def test_only_instance_is_replaced_on_its_host_and_survives_a_broken_version(clu
             cluster.inv_ok("service.deploy", "--yes")
             file.write_text(others + solo(VERSION="three", FAILURE="import"))
             broken = cluster.inv("service.deploy", "--yes")
-            eventually(lambda: list(running_instances(cluster, "solo")) == [("w1", keys.unit_name("solo.2"))])
+            eventually(lambda: list(running_instances(cluster, "solo")) == [("w1", naming.unit_name("solo.2"))])
     assert (broken.returncode, "ModuleNotFoundError" in broken.stderr) == (1, True), broken.stderr
     assert load.failed() == []
     assert load.serves("two")
@@ -293,13 +293,13 @@ def test_snapshot_restore_loses_no_request(cluster: Lab, tmp_path: Path) -> None
 
 def test_worker_token_is_refused_outside_its_own_keys(cluster: Lab) -> None:
     token = cluster.secrets()["tokens"]["worker/w1"]["secret"]
-    code, body = consul_request(cluster, "w1", token, ("GET", f"kv/{keys.assignment_key('w1')}", ""))
-    assert (code, json.loads(body)[0]["Key"]) == (200, keys.assignment_key("w1"))
-    for request in (("PUT", f"kv/{keys.PRIMARY_LOCK}", "me"), ("GET", f"kv/{keys.assignment_key('w2')}", "")):
+    code, body = consul_request(cluster, "w1", token, ("GET", f"kv/{keys.ASSIGNMENTS.of('w1')}", ""))
+    assert (code, json.loads(body)[0]["Key"]) == (200, keys.ASSIGNMENTS.of("w1"))
+    for request in (("PUT", f"kv/{keys.PRIMARY_LOCK}", "me"), ("GET", f"kv/{keys.ASSIGNMENTS.of('w2')}", "")):
         assert consul_request(cluster, "w1", token, request)[0] == 403, request
     # A server answers ?stale itself. When Consul forwards a snapshot request, a refusal can arrive as a connection reset.
     assert consul_request(cluster, "m1", token, ("GET", "snapshot?stale", ""))[0] == 403
-    assert consul_request(cluster, "w1", "", ("GET", f"kv/{keys.assignment_key('w1')}", ""))[0] == 403
+    assert consul_request(cluster, "w1", "", ("GET", f"kv/{keys.ASSIGNMENTS.of('w1')}", ""))[0] == 403
 
 
 def test_destroy_removes_everything_and_saves_the_secrets(services_lab: Lab, baseline: Baseline) -> None:

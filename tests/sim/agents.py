@@ -81,6 +81,7 @@ def _load() -> SimpleNamespace:
         systemd=_import("worker.systemd"),
         barrier_client=_import("worker.barrier_client"),
         watch=_import("common.watch"),
+        keys=_import("protocol.keys"),
         codec=_import("protocol.codec"),
         standby=_import("protocol.standby"),
         **{name: _import(f"standby.{name}") for name in _STANDBY_MODULES},

@@ -116,8 +116,8 @@ class Cluster:
         for pair in self.pairs:
             for name in pair.record.hosts:
                 standby.Store(self.hosts[name], pair)
-            self.operator.write(keys.standby_key(pair.app), pair.record)
-            self.operator.write(keys.volume_key(pair.volume), VolumePlacement(host=pair.active))
+            self.operator.write(keys.STANDBY_RECORDS.of(pair.app), pair.record)
+            self.operator.write(keys.VOLUMES.of(pair.volume), VolumePlacement(host=pair.active))
         self.operator.publish()
         if BALANCER in self.hosts:
             self.operator.publish_routes()

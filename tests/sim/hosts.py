@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.timing import configured_profile
 from nexus_agents.router.model import Routing
 from tests.sim.fakes.caddy import FakeCaddy
@@ -91,7 +91,7 @@ class Host(Machine):
 
     def instances(self, service: str) -> list[str]:
         """Return the names of a service's units."""
-        return [name for name in self.units if keys.service_of(name) == service]
+        return [name for name in self.units if naming.service_of(name) == service]
 
     def address_of(self, instance: str) -> str:
         return self.units[instance].address or address(self.name)

@@ -12,8 +12,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from fabfile.health.history import ELECTED, from_first_election, parse_actions, parse_event
-from nexus_agents.protocol import keys
+from fabfile.health.history import ELECTED, from_first_election, parse_actions
+from nexus_agents.protocol import keys, naming
+from tests.support.kv_views import logged_event
 from tests.support.primary_history import check_history
 
 from .agents import loaded
@@ -129,7 +130,7 @@ def check_only_holder_writes(history: History, commit: Any) -> str | None:
 
 
 def check_event_history(history: History, _: Any) -> str | None:
-    events = (parse_event(write["order"], json.dumps(write)) for write in history.writes)
+    events = (logged_event(write["order"], json.dumps(write)) for write in history.writes)
     violations = check_history(from_first_election(parse_actions(events)), CLOCK_ERROR)
     return violations[0] if violations else None
 
@@ -180,9 +181,9 @@ def record_assignments(history: History, commit: Any) -> str | None:
     kind, operations, _ = commit
     for operation in operations if kind == "transaction" else ():
         key = operation["Key"]
-        if key.startswith(keys.ASSIGNMENTS) and key.endswith(keys.ASSIGNMENT_SUFFIX) and operation["Verb"] == "set":
+        if key.startswith(keys.ASSIGNMENTS) and key.endswith("/services") and operation["Verb"] == "set":
             services = frozenset((_value(operation) or {})["services"])
-            history.assignments.setdefault(keys.host_of(key), []).append((history.cluster.scheduler.now, services))
+            history.assignments.setdefault(key.split("/")[2], []).append((history.cluster.scheduler.now, services))
     return None
 
 
@@ -206,7 +207,7 @@ def check_starts_on_volume_host(history: History, start: Any) -> str | None:
     host, service = start
     committed, units = history.cluster.raft.committed_state.kv, host.units
     for volume in sorted(units[service].volumes - host.stores.keys()):  # P17 covers standby volumes
-        entry = committed.get(keys.volume_key(volume))
+        entry = committed.get(keys.VOLUMES.of(volume))
         volume_host = entry.decoded()["host"] if entry else "no host"
         if volume_host != host.name:
             return f"{host.name} starts {service} on an empty directory: {volume_host} has {volume}"
@@ -223,7 +224,7 @@ def check_starts_on_volume_host(history: History, start: Any) -> str | None:
 def check_starts_after_release_command(history: History, start: Any) -> str | None:
     host, instance = start
     desired = history.cluster.raft.committed_state.kv[keys.DESIRED_SERVICES].decoded()["services"]
-    service, revision = keys.service_of(instance), host.units[instance].revision
+    service, revision = naming.service_of(instance), host.units[instance].revision
     if not desired.get(service, {}).get("release") or (service, revision) in history.cluster.released:
         return None
     return f"{host.name} starts {service} {revision} before its release command has succeeded"
@@ -255,9 +256,9 @@ def _new_assignments(commit: Any) -> dict[str, Mapping[str, Any]]:
     """Return the assignments that a transaction writes, as {worker: {service: spec}}."""
     kind, operations, _ = commit
     return {
-        keys.host_of(o["Key"]): _value(o)["services"]
+        o["Key"].split("/")[2]: _value(o)["services"]
         for o in (operations if kind == "transaction" else ())
-        if o["Verb"] == "set" and o["Key"].startswith(keys.ASSIGNMENTS) and o["Key"].endswith(keys.ASSIGNMENT_SUFFIX)
+        if o["Verb"] == "set" and o["Key"].startswith(keys.ASSIGNMENTS) and o["Key"].endswith("/services")
     }
 
 
@@ -271,7 +272,7 @@ def check_drain_has_no_downtime(history: History, commit: Any) -> str | None:
     """Check that, once the cluster has settled, a service leaves a drained host only while it is up elsewhere."""
     for host, services in _new_assignments(commit).items() if _has_settled(history) else ():
         desired = commit[2].kv[keys.DESIRED_SERVICES].decoded()["services"].keys() - {JOB}
-        leaving = set(map(keys.service_of, history.assigned.get(host, ()))) - set(map(keys.service_of, services))
+        leaving = set(map(naming.service_of, history.assigned.get(host, ()))) - set(map(naming.service_of, services))
         for service in leaving & desired if host in history.drained else ():
             if not any(_is_up(h, service) for name, h in history.cluster.hosts.items() if name != host):
                 return f"drained host {host} is assigned to stop {service}, which is not up anywhere else"
@@ -290,7 +291,7 @@ def check_drained_host_stays_empty(history: History, commit: Any) -> str | None:
         del history.drained[name]
         remaining = {n for n, unit in history.cluster.hosts[name].units.items() if not unit.volumes and n != JOB}
         if history.cluster.pairs:  # the other workers may lack the memory
-            remaining = {n for n in remaining if keys.service_of(n) != LARGE_SERVICE}
+            remaining = {n for n in remaining if naming.service_of(n) != LARGE_SERVICE}
         if _has_settled(history) and remaining:
             return f"{name} was drained but still runs {', '.join(sorted(remaining))}"
     history.drained |= dict.fromkeys(drained - history.drained.keys(), now)
@@ -304,7 +305,7 @@ def check_drained_host_stays_empty(history: History, commit: Any) -> str | None:
 
 def check_no_changes_while_paused(history: History, commit: Any) -> str | None:
     """Check that assignments do not change during a pause. It can expire before its key is deleted; allow for skew."""
-    entry, now = commit[2].kv.get(keys.pause_key(keys.ALL_HOSTS)), history.cluster.scheduler.now
+    entry, now = commit[2].kv.get(keys.PAUSES.of(keys.ALL_HOSTS)), history.cluster.scheduler.now
     active = entry is not None and entry.decoded()["until"] > WALL_START + now + CLOCK_ERROR
     history.paused_at = history.paused_at or now if active else None
     if history.paused_at is None or now - history.paused_at < MAINTENANCE_APPLIED_WITHIN:
@@ -330,10 +331,10 @@ def check_rollout_keeps_healthy_count(history: History, commit: Any) -> str | No
     removed = {replica: history.healthy_since.pop(replica) for replica in history.healthy_since.keys() - history.replicas}
     for replica in history.replicas:
         host, instance, revision = replica
-        report = stored_services(store, keys.report_key(host)).get(instance, {})
+        report = stored_services(store, keys.REPORTS.of(host)).get(instance, {})
         is_up = (report.get("revision"), report.get("state"), report.get("passing")) == (revision, "running", True)
         # A new primary cannot know the replicas in an assignment that was deleted.
-        if is_up and is_in_service(store, host) and keys.assignment_key(host) in store.kv:
+        if is_up and is_in_service(store, host) and keys.ASSIGNMENTS.of(host) in store.kv:
             history.healthy_since[replica] = min(now, history.healthy_since.get(replica, now))
         elif is_up or replica in history.healthy_since:
             history.healthy_since[replica] = float("inf")
@@ -352,7 +353,7 @@ def check_instances_fit_in_memory(history: History, start: Any) -> str | None:
 
 
 def check_restart_ends(history: History, _: Any) -> str | None:
-    entry = history.cluster.raft.committed_state.kv.get(keys.restart_request_key(START_FIRST_SERVICE))
+    entry = history.cluster.raft.committed_state.kv.get(keys.RESTART_REQUESTS.of(START_FIRST_SERVICE))
     return "a restart request is still active" if entry and "failure" not in entry.decoded() else None
 
 
@@ -424,7 +425,7 @@ def check_addresses_lead_to_their_service(history: History, _: Any) -> str | Non
         for name in (name for name, unit in host.units.items() if unit.has_process):
             if (address := host.address_of(name)) in running:
                 return f"{name} and {running[address]} both run at {address}"
-            running[address] = keys.service_of(name)
+            running[address] = naming.service_of(name)
     for host in hosts:
         # All endpoints, not only the targets, because the isolation rules permit traffic to them.
         uses = [(s, e.address) for s, route in host.routing.services.items() for e in (*route.targets, *route.endpoints)]
@@ -476,7 +477,7 @@ def check_removed_from_caddy_before_stop(history: History, stop: Any) -> str | N
     balancer = history.cluster.hosts.get(BALANCER)
     if balancer is None or balancer.caddy is None or verb in ("kill", "pause") or not _has_settled(history):
         return None
-    upstreams = (balancer.caddy.upstreams or {}).get(domain(keys.service_of(service)), ())
+    upstreams = (balancer.caddy.upstreams or {}).get(domain(naming.service_of(service)), ())
     still_routed = _addresses([host.address_of(service)]) & set(upstreams)
     return f"{verb} of {service} on {host.name} while Caddy still sends it requests" if still_routed else None
 
@@ -520,7 +521,7 @@ def check_caddy_is_configured(history: History, unit: Any) -> str | None:
 
 
 def _record(history: History, store: Store) -> Any:
-    return history.cluster.raft.committed_state.kv[keys.standby_key(store.pair.app)].decoded()
+    return history.cluster.raft.committed_state.kv[keys.STANDBY_RECORDS.of(store.pair.app)].decoded()
 
 
 def check_only_active_host_writes(history: History, store: Store) -> str | None:
@@ -539,7 +540,7 @@ def check_takeover_reports_lost_writes(history: History, commit: Any) -> str | N
     """Check that the standby has every write from before the time that a takeover reports."""
     cluster, (kind, operations, _) = history.cluster, commit
     for pair in cluster.pairs if kind == "transaction" else ():
-        for record in (_value(o) for o in operations if (o["Verb"], o["Key"]) == ("cas", keys.standby_key(pair.app))):
+        for record in (_value(o) for o in operations if (o["Verb"], o["Key"]) == ("cas", keys.STANDBY_RECORDS.of(pair.app))):
             new, old = (cluster.hosts[record[role]].stores[pair.volume] for role in ("active", "standby"))
             lost = sorted(set(old.live or ()) - set(new.copy))
             cluster.log("history", f"{new.host.name} takes over {pair.volume}, without the last {len(lost)} writes")
@@ -552,7 +553,7 @@ def check_takeover_reports_lost_writes(history: History, commit: Any) -> str | N
 def check_acknowledged_writes_survive(history: History, pair: Pair) -> str | None:
     """Check that the active host has every acknowledged write: after each response, promotion and reboot."""
     cluster = history.cluster
-    active = cluster.raft.committed_state.kv[keys.standby_key(pair.app)].decoded()["active"]
+    active = cluster.raft.committed_state.kv[keys.STANDBY_RECORDS.of(pair.app)].decoded()["active"]
     store = cluster.hosts[active].stores[pair.volume]
     if lost := cluster.acknowledged[pair].difference(store.copy if store.live is None else store.live):
         return (

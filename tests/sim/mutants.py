@@ -193,8 +193,12 @@ MUTANTS = (
         "worker treats a missing key as an empty assignment",
         WORKER,
         "WorkerAgent._on_assignments",
-        "if isinstance(value, dict) else None",
-        'if entries else {"epoch": self._assignments.epoch if self._assignments else 0, "services": {}, "index": 10**9}',
+        "if assignment := values.get(key):",
+        "if key not in values:\n"
+        "        epoch = self._assignments.epoch if self._assignments else 0\n"
+        "        empty = StoredAssignment(epoch=epoch, services={}, index=10**9)\n"
+        "        self._accept_assignments(empty, {'epoch': epoch, 'services': {}, 'index': 10**9})\n"
+        "    if assignment := values.get(key):",
         ("P6",),
         workers=True,
         faults=(Fault(45.0, "delete-assignments", "w1"),),
@@ -284,8 +288,8 @@ MUTANTS = (
         "drains are ignored",
         "orchestrator.cluster_view",
         "ClusterView.drains",
-        'self._values.get("hosts")',
-        "None",
+        "self._view(keys.HOST_REQUESTS)",
+        "KvView()",
         ("P12",),
         workers=True,
     ),
@@ -293,8 +297,8 @@ MUTANTS = (
         "pauses are ignored",
         "orchestrator.cluster_view",
         "ClusterView.pauses",
-        'self._values.get("hosts")',
-        "None",
+        "self._view(keys.HOST_REQUESTS)",
+        "KvView()",
         ("P12",),
         workers=True,
         faults=PAUSED,

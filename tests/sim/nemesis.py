@@ -164,7 +164,7 @@ def _hang_instance(cluster: Cluster, host: Host, fault: Fault) -> None:
 
 def _delete_assignments(cluster: Cluster, host: Host, fault: Fault) -> None:
     """Delete a worker's assignment key. The worker must not stop anything as a result."""
-    cluster.operator.delete(keys.assignment_key(host.name))
+    cluster.operator.delete(keys.ASSIGNMENTS.of(host.name))
 
 
 def _kill_router(cluster: Cluster, host: Host, fault: Fault) -> None:
@@ -185,7 +185,7 @@ def _reject_rules(cluster: Cluster, host: Host, fault: Fault) -> None:
 def _forge(cluster: Cluster, host: Host, fault: Fault) -> None:
     """Use a worker's keys to claim that it runs every instance, each at the address of another host's instance."""
     state = network_state(cluster.raft.committed_state)
-    entry = cluster.raft.committed_state.kv.get(keys.report_key(host.name))
+    entry = cluster.raft.committed_state.kv.get(keys.REPORTS.of(host.name))
     endpoints = [e for service in state.table.services.values() for e in service.endpoints] if state else []
     if entry is None or not (foreign := [e.address for e in endpoints if e.host != host.name]):
         return
@@ -195,8 +195,8 @@ def _forge(cluster: Cluster, host: Host, fault: Fault) -> None:
     # Not through the operator's queue, which could deliver them after the last fault.
     if (leader := cluster.raft.leader) and cluster.raft.has_working_leader():
         for key, value in (
-            (keys.health_key(host.name), {"instances": claims}),
-            (keys.report_key(host.name), {**report, "services": {**running, **report["services"]}}),
+            (keys.INSTANCE_HEALTH.of(host.name), {"instances": claims}),
+            (keys.REPORTS.of(host.name), {**report, "services": {**running, **report["services"]}}),
         ):
             cluster.raft.submit(leader, *put_entry(key, value), lambda *_: None)
 

@@ -29,7 +29,7 @@ def network_state(store: Store) -> NetworkState | None:
         return None
     return NetworkState(
         table=values[keys.NETWORK_TABLE],
-        health={host: values[keys.health_key(host)] for host in WORKERS if keys.health_key(host) in values},
+        health={host: values[keys.INSTANCE_HEALTH.of(host)] for host in WORKERS if keys.INSTANCE_HEALTH.of(host) in values},
         live_hosts=tuple(host for host in WORKERS if store.checks[host, NODE_CHECK].status == "passing"),
     )
 
@@ -56,7 +56,7 @@ def stored_services(store: Store, key: str) -> Any:
 
 def is_in_service(store: Store, host: str) -> bool:
     """Return whether a worker passes its gossip check and is not drained."""
-    return store.checks[host, NODE_CHECK].status == "passing" and keys.drain_key(host) not in store.kv
+    return store.checks[host, NODE_CHECK].status == "passing" and keys.DRAINS.of(host) not in store.kv
 
 
 def started_instances(store: Store, service: str) -> dict[str, bool]:

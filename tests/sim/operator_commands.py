@@ -116,21 +116,21 @@ class Operator:
         """Request a start-first restart, without waiting for it."""
         if not self._cluster.pairs:
             request = RestartRequest(id=f"{self._cluster.scheduler.now:.3f}")
-            self.write(keys.restart_request_key(START_FIRST_SERVICE), request)
+            self.write(keys.RESTART_REQUESTS.of(START_FIRST_SERVICE), request)
 
     def move_volume(self) -> None:
         """Do the last step of `inv volume.move`, provided that no instance or pending assignment uses the volume."""
         self._submit(self._move)
 
     def _move(self) -> tuple[str, Any] | None:
-        committed, key = self._cluster.raft.committed_state, keys.volume_key(VOLUME)
+        committed, key = self._cluster.raft.committed_state, keys.VOLUMES.of(VOLUME)
         if key not in committed.kv or self._cluster.pairs:
             return None
         source, workers = committed.kv[key].decoded()["host"], [self._cluster.hosts[name] for name in WORKERS]
         assigned = [
             committed.kv[k].decoded()["services"]
             for k in committed.prefixes.get(keys.ASSIGNMENTS, ())
-            if k.endswith(keys.ASSIGNMENT_SUFFIX)
+            if k.endswith("/services")
         ]
         assigned += [
             agent._assignments.services if (agent := h.agents["worker"].agent) and agent._assignments else {"db": 0}
@@ -148,25 +148,25 @@ class Operator:
         self._cluster.scheduler.after(seconds, lambda: self._submit(lambda: self._hold(None)))
 
     def _hold(self, reason: str | None) -> tuple[str, Any] | None:
-        entry = self._cluster.raft.committed_state.kv.get(keys.volume_key(VOLUME))
+        entry = self._cluster.raft.committed_state.kv.get(keys.VOLUMES.of(VOLUME))
         if entry is None:
             return None
         placement = from_data(VolumePlacement, entry.decoded())
         held = replace(placement, hold=VolumeHold(reason=reason) if reason else None)
-        kind, (key, value) = put_entry(keys.volume_key(VOLUME), held)
+        kind, (key, value) = put_entry(keys.VOLUMES.of(VOLUME), held)
         if self._cluster.pairs:  # a takeover changes the placement too
             return "transaction", [{"Verb": "cas", "Key": key, "Value": value, "Index": entry.modified}]
         return kind, (key, value)
 
     def drain(self, host: Host, seconds: float, downtime: bool = False) -> None:
         """Drain a host for `seconds`."""
-        key = keys.drain_key(host.name)
+        key = keys.DRAINS.of(host.name)
         self.write(key, Drain(requested_by="operator", reason="a new disk", allow_downtime=downtime))
         self._cluster.scheduler.after(seconds, lambda: self.delete(key))
 
     def pause_placement(self, target: str, seconds: float) -> None:
         """Pause placement on a host or `keys.ALL_HOSTS`. Also delete the pause when it expires, in case clocks lag."""
-        key = keys.pause_key(target)
+        key = keys.PAUSES.of(target)
         self.write(key, Pause(until=WALL_START + self._cluster.scheduler.now + seconds, requested_by="operator"))
         self._cluster.scheduler.after(seconds, lambda: self.delete(key))
 

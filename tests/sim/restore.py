@@ -13,6 +13,7 @@ from nexus_agents.common.network_state import NetworkState
 from nexus_agents.protocol.codec import decode, valid_entries
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.sim.consul_model.store import Entry, Store, key_prefix
+from tests.support.kv_views import kv_view
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -43,7 +44,7 @@ def _continue_restore(cluster: Cluster, managers: list[Host]) -> None:
     assert cluster.snapshot is not None
     hosts = {h.name: _disk_state(h) for h in cluster.hosts.values() if h.powered_on}
     committed = cluster.raft.committed_state
-    after = _with_keys(committed, merge_keys(_values(committed), _values(cluster.snapshot), hosts))
+    after = _with_keys(committed, merge_keys(kv_view(_values(committed)), kv_view(_values(cluster.snapshot)), hosts))
     cluster.log("operator", "restores a snapshot")
     cluster.raft.submit(leader, "restore", after, lambda *_: None)
     for unit in units:

@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from nexus_agents.protocol import keys
 from nexus_agents.protocol.failover import LEASE_BY_PROFILE
 from nexus_agents.protocol.standby import CYCLE
 
@@ -212,16 +211,15 @@ class CopyUnit(AgentUnit):
 
     def _main(self) -> None:
         runtime.sleep(START_TIME)
-        due, path = self._due, f"/v1/kv/{keys.standby_key(self.store.pair.app)}"
+        due, key = self._due, loaded.keys.STANDBY_RECORDS.of(self.store.pair.app)
         sender = self._sender = loaded.sender.Sender(self.store.image, on_current=self._wake_all)
         sender._copy = self._copy
 
-        def on_record(entries: Any) -> None:
-            data = loaded.consul.decode_entry(entries[0]) if entries else None
-            if (record := loaded.codec.try_from_data(loaded.standby.StandbyRecord, data)) and self._apply(record):
+        def on_record(values: Any) -> None:
+            if (record := values.get(key)) and self._apply(record):
                 due.set()
 
-        loaded.watch.Watch(loaded.consul.Consul(""), path, on_record).start()
+        loaded.watch.KeyWatch(loaded.consul.Consul(""), key, on_record).start()
         while True:
             due.clear()
             started, state = runtime.now(), self.store.image.read_state()

@@ -140,7 +140,7 @@ def test_unassigned_instance_gets_no_traffic(cluster: Cluster, fenced: bool) -> 
     cluster.kill_consul(host, 100)
     run(cluster, 15, lambda: is_served(cluster))
     placement = VolumePlacement(host=host.name, hold=VolumeHold(reason="a restore"), fenced=(host.name,) if fenced else ())
-    cluster.operator.write(keys.volume_key(VOLUME), placement)
+    cluster.operator.write(keys.VOLUMES.of(VOLUME), placement)
     run(cluster, 5)
     assert host.passes_check("api")
     assert not targets(cluster)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 
 from ...common.errors import InputError
 from ...common.formatting import pluralize, quote_value
@@ -40,7 +40,7 @@ class Target:
     @property
     def instance(self) -> str | None:
         """The name of the target instance, such as `web.2`, if a service is targeted."""
-        return None if self.service is None else keys.instance_name(self.service, self.slot)
+        return None if self.service is None else naming.instance_name(self.service, self.slot)
 
 
 def resolve_target(
@@ -191,7 +191,7 @@ class _TargetResolver:
         chosen = self._sort_by_risk(with_traffic if with_traffic and self.fault.targets_instance else eligible)[0].name
         detail = f"one of {len(passing)} passing instances" if len(passing) > 1 else "its only passing instance"
         slot = min(i.slot for i in services[name].instances if i.passing and i.host == chosen)
-        text = f"{keys.instance_name(name, slot)} on {chosen}, {detail}"
+        text = f"{naming.instance_name(name, slot)} on {chosen}, {detail}"
         return Target((chosen,), name, text if self.fault.targets_instance else f"{chosen}, where {name} runs", slot)
 
     def _pick_publisher(self, name: str, passing: int, host: str | None) -> Target:

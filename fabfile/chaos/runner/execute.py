@@ -13,9 +13,10 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 
+from nexus_agents.protocol.objective import Objective
+
 from ...common.errors import HostError, NexusError, RefusedError
 from ...common.refusals import Refusal
-from ...config.model.objective import Objective
 from ...health import queries
 from ...health.history import Trace
 from ...health.postgres.members import query_members

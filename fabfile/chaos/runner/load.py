@@ -15,8 +15,9 @@ import threading
 import time
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol.objective import Objective
+
 from ...common.tls import probe_context
-from ...config.model.objective import Objective
 
 __all__ = ["DEFAULT_RATE", "MAX_RATE", "ROUTE_RATE", "LoadGenerator", "LoadTarget", "RequestSample"]
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from nexus_agents.protocol.keys import INSTANCE_PREFIX
+from nexus_agents.protocol.naming import INSTANCE_PREFIX
 from nexus_agents.protocol.timing import LAN
 
 from ...common.errors import HostError, RefusedError

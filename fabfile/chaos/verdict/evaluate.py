@@ -15,8 +15,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 
+from nexus_agents.protocol.objective import Objective
+
 from ...common.formatting import format_count, format_exact_seconds, format_milliseconds, format_seconds
-from ...config.model.objective import Objective
 from ..limits import DrillGuarantee, Verdict, compare_to_limit
 from .record import ObservedOutage, RequestStats, RowStats, Sample
 

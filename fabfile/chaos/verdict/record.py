@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, get_args
 
 from nexus_agents.protocol.codec import TIMESTAMP, from_data, wire
+from nexus_agents.protocol.objective import Objective
 
-from ...config.model.objective import Objective
 from ...health.history import Trace
 from ..limits import DrillGuarantee, Verdict
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 
+from nexus_agents.protocol.application_record import ApplicationRecord, ServiceSettings
 from nexus_agents.protocol.backups import BackupPolicy
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
@@ -16,7 +17,6 @@ from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from .backups import backup_policies
 from .cluster import Cluster
 from .overrides import with_current_windows
-from .record import ApplicationRecord, ServiceSettings
 from .routes import MaintenancePage, ServiceRoute
 from .service import Published, Service, Services, UpdateOrder, VolumeBackup, desired_routes
 

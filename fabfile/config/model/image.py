@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from nexus_agents.protocol.codec import OPTIONAL
+from nexus_agents.protocol.application_record import BuildInputs
 from nexus_agents.protocol.spec import content_hash
 
 
@@ -79,25 +79,6 @@ class WorkerBuild:
     needs_buildkit: bool
     secrets: Mapping[str, str] = field(repr=False)  # the values, by ID
     bases: tuple[str, ...] = ()  # `TAG@DIGEST` of each base image that the worker pulls first
-
-
-@dataclass(frozen=True, slots=True)
-class BuildInputs:
-    """What an image was built from.
-
-    Attributes:
-        digest: Of its repository, its architecture and its build context.
-        bases: The content digests of those of its base images that were in the operator's Docker.
-        pulled: The names of the base images that `--pull` has updated. Other machines may have older ones.
-    """
-
-    digest: str
-    bases: tuple[str, ...] = ()
-    pulled: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
-
-    def covers(self, other: BuildInputs) -> bool:
-        """Return whether `other` has nothing new. A base image that a machine lacks counts as unchanged."""
-        return self.digest == other.digest and {*other.bases} <= {*self.bases}
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,11 +12,13 @@ from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.network import DesiredHosts
+from nexus_agents.protocol.objective import Objective
 from nexus_agents.protocol.routes import Route, RouteTable, Scheme
 from nexus_agents.protocol.spec import (
     CheckKind,
@@ -33,9 +35,7 @@ from nexus_agents.protocol.versions import ServiceVersions, with_current_setting
 from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
 from .image import ImageBuild
-from .objective import Objective
 from .postgres import PostgresSettings
-from .record import ApplicationRecord
 from .routes import MaintenancePage, ServiceRoute
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume

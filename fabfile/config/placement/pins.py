@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.capacity import HOST_LABEL, named_hosts
 from nexus_agents.protocol.spec import Replicas, ServiceSpec, container_hostname
 
-from ..model.record import ApplicationRecord
 from ..model.service import Published, Service, Services
 from .capacity import Workload
 

@@ -19,6 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from nexus_agents.protocol.application_record import BuildInputs
 from nexus_agents.protocol.image_content import content_digest, runtime_config
 from nexus_agents.protocol.images import WORKER_BUILD_TAG
 from nexus_agents.protocol.spec import content_hash
@@ -28,7 +29,7 @@ from ...common.dockerfile import arguments_without_default, base_images, decode_
 from ...common.errors import NexusError
 from ...common.formatting import Reporter, join_truncated, sanitize_line
 from ...common.resources import REMOTE_DIR
-from ...config.model.image import BuildInputs, ImageBuild, LocalImage, WorkerBuild, docker_arch
+from ...config.model.image import ImageBuild, LocalImage, WorkerBuild, docker_arch
 from ...config.model.service import Service, Services
 from ...session.artifacts import docker
 from ...session.artifacts.build_context import BuildContext, check_context, check_isolation, needs_buildkit, read_context

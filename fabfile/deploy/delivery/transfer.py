@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, try_decode
-from nexus_agents.protocol.delivery import ArtifactKind, Cause, DeliveryReport, Need
+from nexus_agents.protocol.delivery import ArtifactKind, Cause, Need
 from nexus_agents.protocol.peers import (
     Fetch,
     FetchError,
@@ -287,7 +287,7 @@ def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], rep
 def _find_pending(servers: Sequence[Remote], needs: Sequence[Need]) -> dict[Need, Cause]:
     """Return the needs of live hosts for the artifacts that none of them has yet."""
     live, store = query_first_server(servers, live_members), KvStore(servers)
-    reports = {h: store.read(keys.delivery_report_key(h), DeliveryReport) for h in live.keys() & {n.host for n in needs}}
+    reports = {h: store.read(keys.DELIVERY_REPORTS.of(h)) for h in live.keys() & {n.host for n in needs}}
     pending, copied = {}, set[str]()
     for need in needs:
         if found := reports.get(need.host):

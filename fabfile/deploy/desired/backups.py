@@ -18,7 +18,7 @@ from nexus_agents.protocol.backups import (
     server_key,
 )
 from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.keys import BACKUPS_SLICE
+from nexus_agents.protocol.naming import BACKUPS_SLICE
 
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.rollouts import Rollout
 
 from ...common.errors import InputError, RefusedError
@@ -19,7 +20,6 @@ from ...config.model.application import (
 from ...config.model.backups import diff_policies, with_volume_policies
 from ...config.model.cluster import Cluster
 from ...config.model.handover import plan_handover
-from ...config.model.record import ApplicationRecord
 from ...config.model.service import Published, Services
 from ...config.model.service_diff import diff_services
 from ...config.services import warnings

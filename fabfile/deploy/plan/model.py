@@ -11,13 +11,14 @@ from dataclasses import dataclass, field, replace
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.timing import TimingProfile
+from nexus_agents.protocol.view import KvView
 
 from ...common.errors import HostError
+from ...config.model.ancestry import Ancestry
 from ...config.model.application import ApplicationState, with_application
 from ...config.model.cluster import Cluster, Host
 from ...config.model.handover import Handover
 from ...config.model.overrides import Override, list_overrides
-from ...config.model.record import Ancestry
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
 from ...session.artifacts.model import Binaries
@@ -44,13 +45,13 @@ class Observation:
         facts: Those of the reachable hosts.
         unreachable: The errors of the other hosts.
         published: None if no manager can be queried.
-        values: The KV values, by key, from which `published` was parsed.
+        values: The view from which `published` was parsed.
     """
 
     facts: Mapping[str, Facts]
     unreachable: tuple[HostError, ...] = ()
     published: Published | None = None
-    values: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    values: KvView = field(default_factory=KvView, repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ from threading import Thread
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.versions import VERSION_PREFIXES, parse_service_versions
+from nexus_agents.protocol.view import KvView
 
 from ...common.errors import HostError, LockLostError, MultipleErrors, RefusedError
 from ...common.formatting import Reporter
@@ -22,7 +23,7 @@ from ...session.artifacts.binaries import load_pins
 from ...session.consul_client.acl_drift import detect_acl_drift
 from ...session.consul_client.api import live_members, member_addresses, query_first_server
 from ...session.consul_client.application_lock import ApplicationLock, application_lock
-from ...session.consul_client.kv import KvEntry, KvStore, values_by_key
+from ...session.consul_client.kv import KvStore
 from ...session.consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
 from ...session.consul_client.published_services import (
     PUBLISHED_PREFIXES,
@@ -44,7 +45,9 @@ from .compatibility import check_consul_version_change
 from .dns import may_adopt, route_domains
 from .model import ClusterPlan, Observation
 
-_PREFIXES = tuple(dict.fromkeys((*PUBLISHED_PREFIXES, *VERSION_PREFIXES, *STATE_PREFIXES, keys.STANDBY_RECORDS)))
+_PREFIXES: tuple[str, ...] = tuple(
+    dict.fromkeys((*PUBLISHED_PREFIXES, *VERSION_PREFIXES, *STATE_PREFIXES, keys.STANDBY_RECORDS))
+)
 
 
 def probe_hosts(
@@ -104,8 +107,8 @@ def observe_cluster(
             raise MultipleErrors(errors)
         servers = fleet.select(running_managers(fleet.cluster, facts))
         values = read_key_trees(servers, (*_PREFIXES, keys.APPLICATION_LOCKS))
-        if read_only or app is None or keys.APPLICATION_LOCKS + app not in (values or {}):
-            return Observation(facts, errors, None if values is None else _parse(values), values or {})
+        if read_only or app is None or keys.APPLICATION_LOCKS.of(app) not in (values or ()):
+            return Observation(facts, errors, None if values is None else _parse(values), values or KvView())
         with application_lock(servers, app, "deploy", report):
             continue
 
@@ -120,12 +123,8 @@ def fetch_published(servers: Iterable[Remote]) -> Published | None:
 class LockedState:
     """One consistent read of Consul, at a moment when this process held an application's lock."""
 
-    entries: Sequence[KvEntry]
+    values: KvView
     published: Published
-
-    @property
-    def values(self) -> dict[str, bytes]:
-        return values_by_key(self.entries)
 
 
 def read_under_lock(servers: Sequence[Remote], lock: ApplicationLock, prefixes: Iterable[str] = ()) -> LockedState:
@@ -135,13 +134,13 @@ def read_under_lock(servers: Sequence[Remote], lock: ApplicationLock, prefixes: 
         LockLostError: Another command may have changed the application.
         HostError: No server responds.
     """
-    entries = KvStore(servers).get_prefixes(dict.fromkeys((*_PREFIXES, *prefixes, lock.fence.key)))
-    if not any((entry.key, entry.session) == (lock.fence.key, lock.fence.session) for entry in entries):
+    values = KvStore(servers).get_prefixes(dict.fromkeys((*_PREFIXES, *prefixes, lock.fence.key)))
+    if values.entry(lock.fence.key).session != lock.fence.session:
         raise LockLostError(f"the lock of application {lock.fence.key.removeprefix(keys.APPLICATION_LOCKS)}")
-    return LockedState(entries, _parse(values_by_key(entries)))
+    return LockedState(values, _parse(values))
 
 
-def _parse(values: Mapping[str, bytes]) -> Published:
+def _parse(values: KvView) -> Published:
     return replace(with_running_services(parse_published(values), values), versions=parse_service_versions(values))
 
 

@@ -122,14 +122,14 @@ def _describe(errors: Mapping[str, HostError]) -> str:
 
 
 def _is_known(volume: str, workers: Iterable[str], stored: Collection[str]) -> bool:
-    return keys.volume_key(volume) in stored or any(keys.volume_marker_key(host, volume) in stored for host in workers)
+    return keys.VOLUMES.of(volume) in stored or any(keys.VOLUME_MARKERS.of(host, volume) in stored for host in workers)
 
 
 def _block_empty_start(servers: Sequence[Remote], volume: str, workers: Sequence[str]) -> None:
     """Record that these workers have had the volume. Whichever the primary chooses then refuses to create it."""
     store = KvStore(servers)
     for host in workers:
-        store.put(keys.volume_marker_key(host, volume), True)
+        store.put(keys.VOLUME_MARKERS.of(host, volume), True)
 
 
 def hold_empty_directories(servers: Sequence[Remote], workers: Sequence[Remote], volumes: Collection[str]) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from nexus_agents.protocol import keys
@@ -11,11 +11,12 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.network import NetworkTable
 from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.view import KvView
 
 from ...common.errors import MultipleErrors, RefusedError
 from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
-from ...session.consul_client.kv import KvStore, values_by_key
+from ...session.consul_client.kv import KvStore
 from ...session.consul_client.stored_state import HostDiskState, find_orphaned_workers, initial_epoch
 from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
@@ -70,10 +71,10 @@ def seed_epoch(managers: Sequence[Remote], all_hosts: Iterable[Remote]) -> int |
     return epoch
 
 
-def require_no_orphaned_workers(values: Mapping[str, bytes], workers: Iterable[Remote]) -> None:
+def require_no_orphaned_workers(values: KvView, workers: Iterable[Remote]) -> None:
     """Raise RefusedError if workers run services that the managers have no record of and would place again.
 
-    `values` has the KV values by key, including the published services and the assignments.
+    `values` must include the published services and the assignments.
     """
     if keys.DESIRED_SERVICES not in values and (names := find_orphaned_workers(values, read_disk_states(workers))):
         raise RefusedError(
@@ -83,7 +84,7 @@ def require_no_orphaned_workers(values: Mapping[str, bytes], workers: Iterable[R
         )
 
 
-def read_service_keys(servers: Sequence[Remote]) -> dict[str, bytes]:
+def read_service_keys(servers: Sequence[Remote]) -> KvView:
     """Return the KV entries of the published services or, if there are none, the workers' assignments."""
     store = KvStore(servers)
-    return values_by_key(store.get_prefix(keys.DESIRED_SERVICES) or store.get_prefix(keys.ASSIGNMENTS))
+    return store.get_prefix(keys.DESIRED_SERVICES) or store.get_prefix(keys.ASSIGNMENTS)

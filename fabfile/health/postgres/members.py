@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -51,7 +51,7 @@ def run_in_member(
         HostError: It failed, or took more than `timeout` seconds. In the latter case, it may still be running.
     """
     remote = fleet[member.host]
-    command = ["docker", "exec", "--interactive", keys.instance_id(member.name), *argv]
+    command = ["docker", "exec", "--interactive", naming.instance_id(member.name), *argv]
     result = remote.run(command, stdin, on_line=on_line, limit=CommandLimits(idle_timeout=timeout, total_timeout=timeout))
     checked(remote.host, result)
     return result.stdout.decode("utf-8", "replace")

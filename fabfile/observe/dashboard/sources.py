@@ -11,10 +11,11 @@ from pathlib import Path
 from consul.callback import CB
 
 from nexus_agents.protocol.keys import EVENTS, METRICS
+from nexus_agents.protocol.view import KvView
 
 from ...chaos.report import files
 from ...common.errors import NexusError
-from ...health.history import LoggedEvent, parse_event
+from ...health.history import LoggedEvent, parse_events
 from ...health.queries import manager_remotes
 from ...session.audit import store as audit_store
 from ...session.audit.model import AuditRecord
@@ -55,10 +56,12 @@ def watch_events(remote: Remote) -> Iterator[list[LoggedEvent]]:
     store = KvStore([remote], stale=True)
     known: set[str] | None = None
     for keys in store.watch_keys(EVENTS):
-        entries = store.get_prefix(EVENTS) if known is None else [store.get(key) for key in sorted(set(keys) - known)]
-        known = {entry.key for entry in entries} if known is None else set(keys)
-        events = [parse_event(entry.create_index, entry.value, entry.key) for entry in entries if entry.exists]
-        yield sorted(events, key=lambda event: event.order)
+        if known is None:
+            values = store.get_prefix(EVENTS)
+        else:
+            values = KvView(entry for key in sorted(set(keys) - known) if (entry := store.get(key)).exists)
+        known = set(values if known is None else keys)
+        yield parse_events(values)
 
 
 def read_audit_records(fleet: Fleet) -> tuple[AuditRecord, ...] | None:
@@ -90,7 +93,7 @@ def load_recent_drills(directory: Path) -> tuple[DrillSummary, ...]:
 def read_cpu_history(fleet: Fleet) -> dict[str, tuple[float | None, ...]]:
     """Return each host's CPU history, which its agent stores in Consul. Empty if no manager responds."""
     try:
-        entries = KvStore(manager_remotes(fleet), stale=True).get_prefix(METRICS)
+        values = KvStore(manager_remotes(fleet), stale=True).get_prefix(METRICS)
     except NexusError:
         return {}
-    return {entry.key.removeprefix(METRICS): parse_cpu_history(entry.value) for entry in entries}
+    return {host: parse_cpu_history(values.get(key)) for host, key in values.keys_of(METRICS).items()}

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 
 from nexus_agents.protocol import alerts, keys
+from nexus_agents.protocol.view import KvView
 
 from ...common.errors import RefusedError
 from ...common.operator_name import operator_name
@@ -14,7 +15,7 @@ from ...common.refusals import Refusal
 from ...health.queries import fetch_services_health, manager_remotes
 from ...operations.hosts.drain import fetch_manager_time
 from ...session.consul_client.api import Consul, query_first_server
-from ...session.consul_client.kv import KvStore, json_by_key
+from ...session.consul_client.kv import KvStore
 from ...session.ssh.fleet import Fleet
 from .model import AlertState, Notification, Silence, build_test_notification, parse_alert_state
 
@@ -42,8 +43,8 @@ def read_suppressions(fleet: Fleet) -> dict[str, str]:
     return {**paused, **{host.host: host.text for host in health.drained}}
 
 
-def _read_alert_keys(consul: Consul) -> dict[str, object]:
-    return json_by_key(KvStore(consul).get_prefix(keys.ALERTS))
+def _read_alert_keys(consul: Consul) -> KvView:
+    return KvStore(consul).get_prefix(keys.ALERTS)
 
 
 def add_silence(fleet: Fleet, seconds: float, reason: str, rule: str, host: str) -> None:

@@ -13,7 +13,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 from rich.text import Text
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 
 from ...common.errors import InputError
 from ...common.formatting import format_local_time, quote_value
@@ -282,7 +282,7 @@ class LogView:
         if self._as_json:
             at = datetime.fromtimestamp(line.at, UTC).isoformat(timespec="microseconds")
             _, _, instance = line.unit.partition(_SERVICE_UNIT_PREFIX)
-            app = line.app or self._apps.get(keys.service_of(instance))
+            app = line.app or self._apps.get(naming.service_of(instance))
             fields = {"at": at, "host": line.host, "app": app, "unit": line.unit, "message": line.message}
             print(json.dumps({**fields, "priority": PRIORITIES[line.priority]}), flush=self._flush)
             return

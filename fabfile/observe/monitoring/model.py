@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from nexus_agents.protocol import alerts, keys
-from nexus_agents.protocol.codec import try_from_data, valid_entries
+from nexus_agents.protocol.view import KvView
 
 from ...common.formatting import sanitize_line
 
@@ -104,19 +104,16 @@ class AlertState:
         return asdict(self)
 
 
-def parse_alert_state(values: Mapping[str, Any], now: float) -> AlertState:
-    """Parse the KV values below `keys.ALERTS`, given by key. `now` is in Unix seconds."""
-    state = try_from_data(alerts.AlertState, values.get(keys.ALERT_STATE)) or alerts.AlertState()
+def parse_alert_state(values: KvView, now: float) -> AlertState:
+    """Evaluate a view of `keys.ALERTS`. `now` is in Unix seconds."""
+    state = values.get(keys.ALERT_STATE) or alerts.AlertState()
     incidents = [_parse_incident(incident) for incident in state.incidents.values() if not incident.cleared_at]
     messages = [
-        _parse_notification(key.removeprefix(keys.ALERT_OUTBOX), message)
-        for key, message in _parse_below(keys.ALERT_OUTBOX, alerts.Notification, values).items()
-        if key != keys.ALERT_HEARTBEAT
+        _parse_notification(name, message)
+        for name, message in values.all(keys.ALERT_OUTBOX).items()
+        if keys.ALERT_OUTBOX.of(name) != keys.ALERT_HEARTBEAT
     ]
-    silences = [
-        _parse_silence(key.removeprefix(keys.SILENCES), silence)
-        for key, silence in _parse_below(keys.SILENCES, alerts.Silence, values).items()
-    ]
+    silences = [_parse_silence(name, silence) for name, silence in values.all(keys.SILENCES).items()]
     return AlertState(
         tuple(sorted(incidents, key=lambda item: item.since)),
         tuple(sorted(messages, key=lambda item: -item.at)),
@@ -125,11 +122,6 @@ def parse_alert_state(values: Mapping[str, Any], now: float) -> AlertState:
         float(state.updated_at),
         now - state.updated_at > _STALE_AFTER,
     )
-
-
-def _parse_below[T](prefix: str, message_type: type[T], values: Mapping[str, Any]) -> dict[str, T]:
-    """Return the valid messages below a prefix, by key. The agents also ignore the damaged ones."""
-    return valid_entries(message_type, {key: value for key, value in values.items() if key.startswith(prefix)})
 
 
 def _parse_incident(incident: alerts.Incident) -> Incident:

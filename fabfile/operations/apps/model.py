@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from nexus_agents.protocol.application_record import ApplicationRecord
+
 from ...common.formatting import format_local_time, join_truncated, sanitize_line
 from ...config.model.application import ApplicationState
-from ...config.model.record import ApplicationRecord
 from ...health.postgres.status import database_problems
 from ...health.services import ServicesHealth
 

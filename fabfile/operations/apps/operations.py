@@ -151,5 +151,5 @@ def _forget(fleet: Fleet, application: ApplicationState, secrets: Sequence[str],
         delete_secrets(fleet.cluster, secrets, application.name, vault=ClusterVault(fleet.cluster))
         store = KvStore(servers)
         for service in application.service_names:
-            store.delete(keys.previous_version_key(service))
-        store.transact((lock.fence, Delete(keys.APPLICATIONS + application.name)))
+            store.delete(keys.PREVIOUS_VERSIONS.of(service))
+        store.transact((lock.fence, Delete(keys.APPLICATIONS.of(application.name))))

@@ -20,7 +20,6 @@ from ...config.inventory.dns import dns_secret_names
 from ...config.inventory.registries import inventory_uses_of_secret
 from ...config.model.application import application_in, deployed_services
 from ...config.model.cluster import Cluster
-from ...config.model.record import ApplicationRecord
 from ...config.model.secrets import ServiceSecret
 from ...config.model.service import Published, Services
 from ...config.services.conflicts import find_identity_conflict
@@ -135,7 +134,7 @@ def _require_own_name(cluster: Cluster, app: str, environment: str) -> None:
     if "-" not in app:
         return
     with Fleet(cluster) as fleet, suppress(HostError):  # secrets can be set before the first deploy, and without Consul
-        record = KvStore(manager_remotes(fleet)).read(keys.APPLICATIONS + app, ApplicationRecord)
+        record = KvStore(manager_remotes(fleet)).read(keys.APPLICATIONS.of(app))
         deployed = Services(app=app, environment=record.environment if record else environment)
         if errors := find_identity_conflict(Services(app=app, environment=environment), deployed):
             raise InputError([error.render(SERVICES_FILE) for error in errors], "inv app.list shows the applications")

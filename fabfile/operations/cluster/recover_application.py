@@ -132,9 +132,9 @@ def _forget_versions(fleet: Fleet, services: Collection[str]) -> None:
     The earlier versions' images were lost with the hosts, and the restored data may predate the last release command.
     """
     for name in services:
-        versions = (keys.previous_version_key(name), keys.approved_version_key(name))
-        releases = (keys.release_key(name), keys.UNDONE_RELEASES + name)
-        KvStore(manager_remotes(fleet)).transact(tuple(map(Delete, (*versions, *releases))))
+        versions: tuple[str, ...] = (keys.PREVIOUS_VERSIONS.of(name), keys.APPROVED_VERSIONS.of(name))
+        releases: tuple[str, ...] = (keys.RELEASES.of(name), keys.UNDONE_RELEASES.of(name))
+        KvStore(manager_remotes(fleet)).transact([Delete(key) for key in (*versions, *releases)])
 
 
 def _plan_volumes(fleet: Fleet, plan: ApplicationPlan) -> list[VolumeRecovery]:

@@ -74,7 +74,7 @@ def restore_snapshot(fleet: Fleet, servers: Sequence[Remote], old: Snapshot | No
     for volume in disputed_volumes(parse_snapshot(archive).values):
         record = json.dumps(to_data(VolumePlacement(host="HOST")))
         log(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
-        log(f"hint: find its data with inv volume.list, then run: inv consul -- kv put {keys.volume_key(volume)} '{record}'")
+        log(f"hint: find its data with inv volume.list, then run: inv consul -- kv put {keys.VOLUMES.of(volume)} '{record}'")
     return safety_snapshot
 
 
@@ -140,7 +140,7 @@ def _wait_for_instances(fleet: Fleet, servers: Sequence[Remote], log: Log) -> No
 
 
 def _reporting_workers(consul: Consul) -> set[str]:
-    return {key.removeprefix(keys.INSTANCE_HEALTH) for key in KvStore(consul).list_keys(keys.INSTANCE_HEALTH)}
+    return {host for (host,) in keys.INSTANCE_HEALTH.names_in(KvStore(consul).list_keys(keys.INSTANCE_HEALTH))}
 
 
 def _join_members(servers: Sequence[Remote], addresses: Iterable[str]) -> None:

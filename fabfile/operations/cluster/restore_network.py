@@ -10,22 +10,23 @@ from collections import Counter
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, try_decode
-from nexus_agents.protocol.network import AddressLedger, DesiredHosts, NetworkTable, ServiceEntry, TableVersion
+from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.network import AddressLedger, NetworkTable, ServiceEntry, TableVersion
+from nexus_agents.protocol.view import KvView
 
-from ...session.consul_client.stored_state import HostDiskStates, KeyValues, Specs
+from ...session.consul_client.stored_state import HostDiskStates, Specs
 
 
-def with_own_addresses(host: str, specs: Specs, current: KeyValues) -> Specs:
+def with_own_addresses(host: str, specs: Specs, current: KvView) -> Specs:
     """Clear the addresses from a worker's disk that are outside its subnet. The primary assigns new ones."""
-    desired = try_decode(DesiredHosts, current.get(keys.DESIRED_HOSTS))
+    desired = current.get(keys.DESIRED_HOSTS)
     if desired is None or host not in desired.hosts:
         return specs  # the primary makes the same check once the host is published
     own = set(desired.hosts[host].instance_addresses())
     return {name: spec if spec.address in own else replace(spec, address=None) for name, spec in specs.items()}
 
 
-def recover_ledger(current: KeyValues, old: KeyValues, hosts: HostDiskStates, epoch: int) -> AddressLedger | None:
+def recover_ledger(current: KvView, old: KvView, hosts: HostDiskStates, epoch: int) -> AddressLedger | None:
     """Return the ledger that replaces the current table and ledger, or None if they stay.
 
     Args:
@@ -34,7 +35,7 @@ def recover_ledger(current: KeyValues, old: KeyValues, hosts: HostDiskStates, ep
         hosts: The state on each host's disk.
         epoch: The epoch from which the cluster continues.
     """
-    live, saved = (try_decode(NetworkTable, values.get(keys.NETWORK_TABLE)) for values in (current, old))
+    live, saved = (values.get(keys.NETWORK_TABLE) for values in (current, old))
     trusted, on_disk = live or saved, [host.table for host in hosts.values() if host.table]
     newer = [table for table in on_disk if trusted is None or table.version > trusted.version]
     if (live and 2 * len(newer) <= len(on_disk)) or not (trusted or newer):

@@ -2,7 +2,7 @@
 
 Desired state comes from the snapshot: the published services.yml and all keys that Nexus Ops does not manage.
 Observed state stays current: the hosts, what runs where, addresses, volume placement, past epochs and revoked credentials.
-So does the ownership of the repositories and the DNS records.
+So does the ownership of the repositories and the DNS records. The table in `protocol.keys` has the rule for each key.
 
 Workers and load balancers are not trusted. Their disks can keep what already runs on them and can show that the snapshot is
 outdated for an application, but they never supply a specification or a route for another host.
@@ -19,17 +19,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment, ReleaseRecord, ReleaseState
-from nexus_agents.protocol.backups import BackupPolicies
+from nexus_agents.protocol.assignments import Assignment, ReleaseState
 from nexus_agents.protocol.capacity import missing_labels
-from nexus_agents.protocol.codec import encode, try_decode
-from nexus_agents.protocol.jobs import JobState
-from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
-from nexus_agents.protocol.ownership import Ownership, OwnershipState
-from nexus_agents.protocol.reports import WorkerReport
-from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
+from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, ROOT
+from nexus_agents.protocol.ownership import OwnershipState
+from nexus_agents.protocol.rollouts import RolloutState, running_spec
 from nexus_agents.protocol.routes import Route, RouteTable
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.rows import Restore
+from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.view import KvView
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ...config.model.overrides import with_current_windows
@@ -49,30 +48,14 @@ from ...session.consul_client.snapshot_format import (
 )
 from ...session.consul_client.stored_state import (
     HostDiskStates,
-    KeyValues,
     Specs,
     assignment_epoch,
-    is_desired_state_key,
     newest_plausible_epoch,
     newest_valid_epoch,
 )
 from ...storage.postgres.snapshots import unrestorable_databases, with_present_layouts
 from .restore_network import recover_ledger, with_own_addresses
 
-# Taken from the snapshot if there is no current value.
-RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS, keys.APPROVED_VERSIONS, keys.SERVICE_FILES, keys.LOGINS)
-# The same, but only on new managers. Otherwise a missing key means a finished drain, pause or reboot, or a pruned record.
-RESTORED_ON_NEW_MANAGERS = (
-    keys.EVENTS,
-    keys.AUDIT,
-    keys.HOST_REQUESTS,
-    keys.STOPS,
-    keys.ROLLING_OPERATIONS,
-    keys.UNDONE_RELEASES,
-    keys.BACKUP_POLICIES,
-    keys.DRILL_RECORDS,
-)
-_PRIMARY_KEYS = (keys.PRIMARY_LOCK, keys.HEARTBEAT, keys.PROMOTION)
 RESTORE_EPOCH_GAP = 100  # allows for epochs issued by unreachable managers, or by ones that start during the restore
 MAX_ASSIGNMENT_BYTES = 300_000  # bytes per worker; the primary must be able to rewrite them in one transaction
 _NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")  # service and volume names, and revisions
@@ -80,22 +63,20 @@ _NETWORK_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,252}")
 _MANAGEMENT_POLICY_ID = b"00000000-0000-0000-0000-000000000001"  # Consul's built-in global-management policy
 
 
-def next_epoch(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> int:
+def next_epoch(current: KvView, old: KvView, hosts: HostDiskStates) -> int:
     """Return the epoch to continue from, which is higher than any that Consul, the snapshot or a host has seen."""
     return newest_plausible_epoch(hosts, max(stored_epoch(current), stored_epoch(old))) + RESTORE_EPOCH_GAP
 
 
-def stored_epoch(values: KeyValues) -> int:
+def stored_epoch(values: KvView) -> int:
     """Return the newest valid epoch in the epoch key and the assignments. The default is 0."""
-    epochs = [try_decode(int, values.get(keys.EPOCH))]
     # Reports do not count, because workers write them.
-    for value in (value for key, value in values.items() if key.startswith(keys.ASSIGNMENTS)):
-        assignment = try_decode(Assignment, value) or try_decode(ReleaseAssignment, value)
-        epochs += [assignment.epoch] if assignment else []
-    return newest_valid_epoch(epochs)
+    epochs = [assignment.epoch for assignment in values.all(keys.ASSIGNMENTS).values()]
+    epochs += [assignment.epoch for assignment in values.all(keys.RELEASE_ASSIGNMENTS).values()]
+    return newest_valid_epoch([values.get(keys.EPOCH), *epochs])
 
 
-def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dict[str, bytes]:
+def merge_keys(current: KvView, old: KvView, hosts: HostDiskStates) -> dict[str, bytes]:
     """Return the contents of the KV store after the restore. No orchestrator may be running.
 
     Args:
@@ -104,63 +85,74 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
         hosts: The state on each host's disk.
     """
     epoch, old = next_epoch(current, old, hosts), with_present_layouts(current, old)
-    after = {key: value for key, value in old.items() if is_desired_state_key(key)}
-    after |= {key: value for key, value in current.items() if not is_desired_state_key(key) and key not in _PRIMARY_KEYS}
-    restored_prefixes = (
-        RESTORED_IF_MISSING if keys.DESIRED_SERVICES in current else (*RESTORED_IF_MISSING, *RESTORED_ON_NEW_MANAGERS)
-    )
-    for key, value in old.items():
-        if key not in after and (key.startswith(restored_prefixes) or _is_volume_report_key(key)):
-            after[key] = _clear_operation(key, value)
-        elif key.startswith(keys.RELEASES) and ReleaseState.RUNNING not in (
-            _release_command_state(value),
-            _release_command_state(after.get(key)),
-        ):
-            after[key] = value
-    after |= _restored_reverts(current, old) | _restored_policies(current, old) | _current_windows(current, after)
+    after = _merge_by_rule(current, old)
+    after |= _restored_reverts(current, old) | _restored_policies(current, old) | _current_windows(current, old)
     running = {name: _valid_specs(host.services) for name, host in hosts.items() if host.services is not None}
     ahead = [name for name in running if hosts[name].epoch > assignment_epoch(current, name)]
+    merged = KvView.from_raw(after, old)  # the remaining steps change no spec, route or rollout, until `_withhold`
     for name in ahead:
         after |= _keys_for_running_services(
-            name, with_own_addresses(name, running[name], current), _running_specs(after), epoch
+            name, with_own_addresses(name, running[name], current), _running_specs(merged), epoch
         )
-    after |= _volume_placements(after, running, ahead)
+    after |= _volume_placements(merged, running, ahead)
     if ledger := recover_ledger(current, old, hosts, epoch):
         after[keys.ADDRESS_LEDGER] = encode(ledger)
         after.pop(keys.NETWORK_TABLE, None)
-    outdated = _outdated_applications(after, running, hosts)
+    outdated = _outdated_applications(merged, running, hosts)
     if keys.DESIRED_SERVICES in current:  # running managers revert applications on purpose, unless a recovery is repeated
         outdated &= withheld_applications(parse_published(current))
     if outdated:
-        after = _withhold(after, outdated, running, hosts)
+        after = _withhold(KvView.from_raw(after, merged), outdated, running, hosts)
     return {**after, keys.EPOCH: encode(epoch)}
 
 
-def _restored_reverts(current: KeyValues, old: KeyValues) -> dict[str, bytes]:
+def _merge_by_rule(current: KvView, old: KvView) -> dict[str, bytes]:
+    """Return the values that result from applying `keys.restore_rule` to each key."""
+    discarded = (Restore.SNAPSHOT, Restore.DELETE)
+    after = {key: value for key, value in current.raw.items() if keys.restore_rule(key) not in discarded}
+    are_managers_new = keys.DESIRED_SERVICES not in current
+    running = {
+        keys.RELEASES.of(name)
+        for values in (current, old)
+        for name, record in values.all(keys.RELEASES).items()
+        if record.state is ReleaseState.RUNNING
+    }
+    ended = _without_operations(old)
+    for key, value in old.raw.items():
+        rule = keys.restore_rule(key)
+        if rule is Restore.SNAPSHOT or (rule is Restore.UNLESS_RUNNING and key not in running):
+            after[key] = value
+        elif rule is Restore.IF_MISSING or (rule is Restore.ON_NEW_MANAGERS and are_managers_new):
+            after.setdefault(key, ended.get(key, value))
+    return after
+
+
+def _restored_reverts(current: KvView, old: KvView) -> dict[str, bytes]:
     """Return the snapshot's records of reverted versions, so that restoring such a version does not start it.
 
     If that version is still the desired one, the current state applies: a retry may have succeeded. Restart requests are
     never restored, because an older request would restart the instances.
     """
-    revisions, records = {name: spec.revision for name, spec in desired_services(current).items()}, {}
+    revisions = {name: spec.revision for name, spec in desired_services(current).items()}
+    records: dict[str, bytes] = {}
     for name, spec in desired_services(old).items():
-        record = try_decode(Rollout, old.get(key := keys.rollout_key(name)))
+        record = old.get(key := keys.ROLLOUTS.of(name))
         if record and record.state is RolloutState.REVERTED and record.revision == spec.revision != revisions.get(name):
-            records[key] = old[key]
+            records[key] = old.raw[key]
     return records
 
 
-def _current_windows(current: KeyValues, after: KeyValues) -> dict[str, bytes]:
+def _current_windows(current: KvView, old: KvView) -> dict[str, bytes]:
     """Return the restored routes with the current maintenance windows, so that a restore neither opens nor closes a site."""
-    present, saved = (try_decode(RouteTable, values.get(keys.ROUTES)) for values in (current, after))
+    present, saved = (values.get(keys.ROUTES) for values in (current, old))
     if present and saved and (routes := with_current_windows(saved.routes, present.routes)) != saved.routes:
         return {keys.ROUTES: encode(RouteTable(routes=routes))}
     return {}
 
 
-def _restored_policies(current: KeyValues, old: KeyValues) -> dict[str, bytes]:
+def _restored_policies(current: KvView, old: KvView) -> dict[str, bytes]:
     """Return the backup policies with those of the volumes that come back, which would otherwise have no backups."""
-    present, saved = (try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES)) for values in (current, old))
+    present, saved = (values.get(keys.BACKUP_POLICIES) for values in (current, old))
     if not (present and saved):
         return {}
     mounted = {volume.source for spec in desired_services(current).values() for volume in spec.volumes}
@@ -168,15 +160,12 @@ def _restored_policies(current: KeyValues, old: KeyValues) -> dict[str, bytes]:
     return {keys.BACKUP_POLICIES: encode(replace(present, volumes={**present.volumes, **returning}))} if returning else {}
 
 
-def _running_specs(values: KeyValues) -> Specs:
+def _running_specs(values: KvView) -> Specs:
     """Return the published specs, with each reverted version replaced by its predecessor."""
-    return {
-        name: running_spec(spec, try_decode(Rollout, values.get(keys.rollout_key(name))))
-        for name, spec in desired_services(values).items()
-    }
+    return {name: running_spec(spec, values.get(keys.ROLLOUTS.of(name))) for name, spec in desired_services(values).items()}
 
 
-def _outdated_applications(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostDiskStates) -> set[str]:
+def _outdated_applications(snapshot: KvView, running: Mapping[str, Specs], hosts: HostDiskStates) -> set[str]:
     """Return the applications whose specs on a worker, or routes on a load balancer, differ from the snapshot's."""
     specs, saved = _running_specs(snapshot), parse_published(snapshot)
     instances = (spec for host_specs in running.values() for spec in host_specs.values() if not spec.is_job_run)
@@ -198,7 +187,7 @@ def _valid_routes(routes: Sequence[Route]) -> list[Route]:
     return valid if len(encode(valid)) <= MAX_ASSIGNMENT_BYTES else []
 
 
-def _withhold(snapshot: KeyValues, apps: set[str], running: Mapping[str, Specs], hosts: HostDiskStates) -> dict[str, bytes]:
+def _withhold(snapshot: KvView, apps: set[str], running: Mapping[str, Specs], hosts: HostDiskStates) -> dict[str, bytes]:
     """Return the values with only the names of these applications' services, which then stay as they are until a deploy.
 
     They keep their routes if all load balancers have the same ones, so that none decides for another. Otherwise there is no
@@ -208,7 +197,7 @@ def _withhold(snapshot: KeyValues, apps: set[str], running: Mapping[str, Specs],
     owners = _service_owners(saved, running, hosts)
     specs = {name: spec for name, spec in saved.services.items() if spec.app not in apps}
     unreadable = {name: app for name, app in owners.items() if app in apps or name in saved.unreadable}
-    after = {**snapshot, keys.DESIRED_SERVICES: encode(desired_services_value(specs, unreadable))}
+    after = {**snapshot.raw, keys.DESIRED_SERVICES: encode(desired_services_value(specs, unreadable))}
     served = [route for host in hosts.values() for route in _valid_routes(host.routes)]
     kept = {(r.domain, r.path): r for r in served if r.app in apps and owners[r.service] == r.app}
     balancers = [name for name, host in (saved.hosts.hosts if saved.hosts else {}).items() if "loadbalancer" in host.roles]
@@ -260,16 +249,16 @@ def _keys_for_running_services(host: str, services: Specs, trusted: Specs, epoch
         name: spec if _is_published(spec, trusted) else replace(spec, unverified=True) for name, spec in services.items()
     }
     return {
-        keys.assignment_key(host): encode(Assignment(epoch=epoch, services=marked)),
+        keys.ASSIGNMENTS.of(host): encode(Assignment(epoch=epoch, services=marked)),
         **{
-            keys.volume_marker_key(host, name): encode(True)
+            keys.VOLUME_MARKERS.of(host, name): encode(True)
             for spec in services.values()
             for name in _single_host_volumes(spec)
         },
     }
 
 
-def _volume_placements(values: KeyValues, running: Mapping[str, Specs], ahead: Iterable[str]) -> dict[str, bytes]:
+def _volume_placements(values: KvView, running: Mapping[str, Specs], ahead: Iterable[str]) -> dict[str, bytes]:
     """Return the volume records that change because the workers in `ahead` use the volumes.
 
     A volume's host receives its service and that service's secrets, so a claim never replaces a record. A disputed volume
@@ -279,18 +268,18 @@ def _volume_placements(values: KeyValues, running: Mapping[str, Specs], ahead: I
         host: {name for spec in host_specs.values() for name in _single_host_volumes(spec)}
         for host, host_specs in running.items()
     }
-    records = {}
+    records: dict[str, bytes] = {}
     for volume in {name for host in ahead for name in used[host]}:
         users = [host for host in used if volume in used[host]]
-        record = try_decode(VolumePlacement, values.get(keys.volume_key(volume)))
+        record = values.get_valid(keys.VOLUMES.of(volume))
         if record is None or record.host not in users:
             is_sole_claim = record is None and len(users) == 1
             host = users[0] if is_sole_claim and _has_labels_for(volume, users[0], values) else ""
-            records[keys.volume_key(volume)] = encode(replace(record or VolumePlacement(), host=host))
+            records[keys.VOLUMES.of(volume)] = encode(replace(record or VolumePlacement(), host=host))
     return records
 
 
-def _has_labels_for(volume: str, host: str, values: KeyValues) -> bool:
+def _has_labels_for(volume: str, host: str, values: KvView) -> bool:
     """Return whether the host has the labels of every published service that mounts the volume."""
     inventory = parse_published(values).hosts
     labels = inventory.hosts[host].labels if inventory and host in inventory.hosts else {}
@@ -298,10 +287,9 @@ def _has_labels_for(volume: str, host: str, values: KeyValues) -> bool:
     return not any(missing_labels(spec.labels, host, labels) for spec in users)
 
 
-def disputed_volumes(values: KeyValues) -> list[str]:
+def disputed_volumes(values: KvView) -> list[str]:
     """Return the volumes whose host the operator must name."""
-    records = ((key, try_decode(VolumePlacement, value)) for key, value in values.items() if key.startswith(keys.VOLUMES))
-    return sorted(key.removeprefix(keys.VOLUMES) for key, record in records if record and not record.host)
+    return sorted(name for name, record in values.all_valid(keys.VOLUMES).items() if not record.host)
 
 
 def _single_host_volumes(spec: ServiceSpec) -> tuple[str, ...]:
@@ -309,27 +297,18 @@ def _single_host_volumes(spec: ServiceSpec) -> tuple[str, ...]:
     return () if spec.replicas.all else spec.pinned_volumes
 
 
-def _is_volume_report_key(key: str) -> bool:
-    """Return whether the key records that a host has held data for a volume."""
-    return key.startswith(keys.REPORTS) and "/volumes/" in key
+def _without_operations(old: KvView) -> dict[str, bytes]:
+    """Return the snapshot's volumes and jobs that have a hold or a run, without it, since it has long ended."""
+    volumes, jobs = old.all(keys.VOLUMES), old.all(keys.JOBS)
+    return {
+        **{keys.VOLUMES.of(name): encode(replace(volume, hold=None)) for name, volume in volumes.items() if volume.hold},
+        **{keys.JOBS.of(name): encode(replace(job, run=None)) for name, job in jobs.items() if job.run},
+    }
 
 
-def _clear_operation(key: str, value: bytes) -> bytes:
-    """Clear a volume hold or job run that was in progress when the snapshot was taken, since it has long ended."""
-    volume = try_decode(VolumePlacement, value) if key.startswith(keys.VOLUMES) else None
-    if volume and volume.hold:
-        return encode(replace(volume, hold=None))
-    job = try_decode(JobState, value) if key.startswith(keys.JOBS) else None
-    return encode(replace(job, run=None)) if job and job.run else value
-
-
-def _release_command_state(value: bytes | None) -> ReleaseState:
-    return (try_decode(ReleaseRecord, value) or ReleaseRecord()).state
-
-
-def desired_services(values: KeyValues) -> Specs:
+def desired_services(values: KvView) -> Specs:
     """Return the published specs by service. Empty if the key is missing or corrupt."""
-    desired = try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES))
+    desired = values.get(keys.DESIRED_SERVICES)
     return desired.services if desired else {}
 
 
@@ -353,7 +332,7 @@ def build_restore_archive(current: Snapshot, old: Snapshot | None, hosts: HostDi
 
 def _restored_ownership(current: Snapshot, old: Snapshot) -> dict[str, bytes]:
     """Return the ownership record if the current one was deleted. Another copy's snapshot never grants ownership."""
-    saved, present = (try_decode(Ownership, s.values.get(keys.OWNERSHIP)) for s in (old, current))
+    saved, present = (s.values.get(keys.OWNERSHIP) for s in (old, current))
     if saved is None or present:
         return {}
     # Policy IDs are random, and neither a rotation nor a restore changes them.
@@ -378,13 +357,15 @@ def _merge_events(current: Snapshot, old: Snapshot, offset: int) -> dict[str, Sn
 def _user_locks(current: Snapshot) -> dict[str, bytes]:
     """Return the keys locked by users' programs, with their values. The programs still depend on them."""
     return {
-        key: current.values[key] for key, r in current.keys.items() if r.value.get("Session") and key != keys.PRIMARY_LOCK
+        key: current.values.raw[key]
+        for key, r in current.keys.items()
+        if r.value.get("Session") and key != keys.PRIMARY_LOCK
     }
 
 
 def _kv_record(current: Snapshot, index: int, key: str, value: bytes) -> SnapshotRecord:
     """Return the current record if it is unchanged, or a new one at `index` so that watches and CAS writes notice."""
-    if current.values.get(key) == value:
+    if current.values.raw.get(key) == value:
         return current.keys[key]
     fields = current.keys[key].value if key in current.keys else {"CreateIndex": index, "Key": key.encode()}
     return SnapshotRecord.from_value(KEY, {**fields, "Value": value, "ModifyIndex": index})
@@ -420,10 +401,9 @@ def _restorable_acl_records(current: Snapshot, old: Snapshot) -> list[SnapshotRe
     return restorable
 
 
-def snapshot_time(values: KeyValues) -> float:
+def snapshot_time(values: KvView) -> float:
     """Return the Unix time of the newest worker report, or 0 without reports."""
-    reports = (try_decode(WorkerReport, value) for key, value in values.items() if key.startswith(REPORTS))
-    return max((float(report.at) for report in reports if report), default=0.0)
+    return max((float(report.at) for report in values.all(keys.REPORTS).values()), default=0.0)
 
 
 def describe_restore_changes(current: Snapshot, old: Snapshot) -> list[tuple[str, str]]:
@@ -442,7 +422,7 @@ def describe_restore_changes(current: Snapshot, old: Snapshot) -> list[tuple[str
         lines.append(("skip", f"database {name}: its members have changed since; use inv deploy for it"))
     locks = _user_locks(current)
     user_keys = [
-        {k: v for k, v in s.values.items() if not k.startswith((ROOT, keys.SERVICE_FILES)) and k not in locks}
+        {k: v for k, v in s.values.raw.items() if not k.startswith((ROOT, keys.SERVICE_FILES)) and k not in locks}
         for s in (current, old)
     ]
     for action, changed in (

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus, Pause
+from nexus_agents.protocol.hosts import Drain, DrainPurpose, Pause
 
 from ...common.errors import HostError, InputError, RefusedError
 from ...common.operator_name import operator_name
@@ -66,12 +66,12 @@ def drain_host(
         purpose=purpose,
         replacement_address=replacement_address,
     )
-    KvStore(manager_remotes(fleet)).put(keys.drain_key(host), value)
+    KvStore(manager_remotes(fleet)).put(keys.DRAINS.of(host), value)
 
 
 def undrain_host(fleet: Fleet, host: str) -> None:
     """End the drain. The host gets missing instances, and replicas that share a host spread to it."""
-    KvStore(manager_remotes(fleet)).delete(keys.drain_key(host))
+    KvStore(manager_remotes(fleet)).delete(keys.DRAINS.of(host))
 
 
 def wait_until_undrained(fleet: Fleet, host: str) -> ServicesHealth:
@@ -81,7 +81,7 @@ def wait_until_undrained(fleet: Fleet, host: str) -> ServicesHealth:
     """
 
     def still_drained() -> bool:
-        status = KvStore(manager_remotes(fleet)).read(keys.HOST_REQUEST_STATUS, HostRequestStatus)
+        status = KvStore(manager_remotes(fleet)).read(keys.HOST_REQUEST_STATUS)
         return status is not None and status.drain_of(host) is not None
 
     deadline = time.monotonic() + ACKNOWLEDGE_TIMEOUT
@@ -188,7 +188,7 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
     operator = operator_name()
     value = Pause(since=round(started_at), until=round(started_at + seconds), requested_by=operator, reason=reason)
     previous = fetch_services_health(servers).paused.get(target)
-    KvStore(servers).put(keys.pause_key(target), value)
+    KvStore(servers).put(keys.PAUSES.of(target), value)
     for _ in Attempts(ACKNOWLEDGE_TIMEOUT, 0.3):
         health = fetch_services_health(servers)
         if target in health.paused and health.paused[target] != previous:
@@ -200,7 +200,7 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
 
 def resume_placement(fleet: Fleet, target: str) -> None:
     """End the pause of a host, or of the whole cluster if `target` is `keys.ALL_HOSTS`."""
-    KvStore(manager_remotes(fleet)).delete(keys.pause_key(target))
+    KvStore(manager_remotes(fleet)).delete(keys.PAUSES.of(target))
 
 
 @contextmanager
@@ -213,13 +213,13 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
     Raises:
         RefusedError: No primary acknowledged the pause.
     """
-    servers, key = manager_remotes(fleet), keys.pause_key(keys.ALL_HOSTS)
+    servers, key = manager_remotes(fleet), keys.PAUSES.of(keys.ALL_HOSTS)
     store = KvStore(servers)
     displaced: Pause | None = None
 
     def extend() -> None:
         nonlocal displaced
-        current, now = store.read(key, Pause), round(fetch_manager_time(servers))
+        current, now = store.read(key), round(fetch_manager_time(servers))
         if current and current.reason != reason:
             if current.until >= now + seconds:
                 return
@@ -233,7 +233,7 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
         yield extend
     finally:
         try:
-            if (held := store.read(key, Pause)) and held.reason == reason:
+            if (held := store.read(key)) and held.reason == reason:
                 if displaced:
                     store.put(key, displaced)
                 else:

@@ -68,8 +68,6 @@ _AGENT_NAMES = (
     "nexus-metrics",
 )
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
-# Each prefix is followed by HOST/.
-_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.BACKUP_REPORTS, keys.STANDBY_REPORTS)
 
 
 def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
@@ -381,12 +379,11 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
     """
     left_behind = [placement.name for placement in PlacementStore(others).all().values() if placement.host == name]
     store = KvStore(others)
-    store.delete(keys.health_key(name))
-    for prefix in _HOST_KEY_PREFIXES:
-        store.delete_prefix(f"{prefix}{name}/")
-    store.delete(keys.metrics_key(name))
-    store.delete(keys.delivery_report_key(name))  # the primary deletes its needs
-    store.delete(keys.RESPONSES + name)
+    for key in keys.keys_deleted_with(name):
+        if key.endswith("/"):
+            store.delete_prefix(key)
+        else:
+            store.delete(key)
     for volume in left_behind:
-        store.put(keys.volume_marker_key(name, volume), True)
+        store.put(keys.VOLUME_MARKERS.of(name, volume), True)
     store.delete_prefix(f"{keys.HOST_REQUESTS}{name}/")  # last, because the drain marks the removal as unfinished

@@ -11,7 +11,7 @@ from dataclasses import asdict, replace
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.frames import STDIN, encode_frame
 from nexus_agents.protocol.spec import ServiceSpec
@@ -386,12 +386,12 @@ def _run_program(verb: str, cluster: Cluster, name: str, host: str, env: str) ->
     terminal = AttachedTerminal()
     with Fleet(cluster) as fleet:
         instance_host, slot, spec = _select_instance(fleet, name, host, needs_instance=verb == "exec")
-        target, preamble = keys.instance_name(name, slot), b""
+        target, preamble = naming.instance_name(name, slot), b""
         if spec:
             one_off.prepare_worker(fleet, spec, instance_host)
             target, preamble = "-", encode_frame(STDIN, encode(spec))
         if terminal.has_terminal:
-            print_message(f"{name} on {keys.instance_place(instance_host, slot)}")
+            print_message(f"{name} on {naming.instance_place(instance_host, slot)}")
         argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, verb, target, *terminal.arguments, *program]
         run_attached(terminal, fleet[instance_host], argv, f"inv service.{verb} {name} -- …", preamble)
 

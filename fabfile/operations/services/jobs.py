@@ -36,7 +36,7 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
         raise RefusedError(
             Refusal.ALREADY_RUNNING, f"{name} is already running on {before.running_on}", f"inv service.logs {name}"
         )
-    store, key = KvStore(manager_remotes(fleet)), keys.job_run_request_key(name)
+    store, key = KvStore(manager_remotes(fleet)), keys.JOB_RUN_REQUESTS.of(name)
     store.put(key, {"at": time.time()})
     for _ in Attempts(RESPONSE_TIMEOUT, POLL_INTERVAL):
         is_answered = not store.get(key).exists

@@ -58,7 +58,7 @@ def prepare_worker(fleet: Fleet, spec: ServiceSpec, host: str) -> None:
     store, placements = KvStore(servers), PlacementStore(servers).all()
     for volume in () if spec.replicas.all else spec.pinned_volumes:
         placement = placements.get(volume)
-        has_data = any(key == keys.volume_marker_key(keys.host_of(key), volume) for key in store.list_keys(keys.REPORTS))
+        has_data = any(name == volume for _, name in keys.VOLUME_MARKERS.names_in(store.list_keys(keys.REPORTS)))
         if placement and placement.hold is not None:
             raise InputError([f"the volume {volume} is held: {placement.hold}"], "inv volume.list")
         if placement and placement.host == host:
@@ -66,5 +66,5 @@ def prepare_worker(fleet: Fleet, spec: ServiceSpec, host: str) -> None:
         if placement or has_data:
             raise InputError([f"the host of the volume {volume} is unknown"], "inv volume.list")
         checked(fleet[host].host, fleet[host].run(["mkdir", "-p", "-m", "0755", f"{VOLUMES_DIRECTORY}/{volume}"]))
-        record = Put(keys.volume_key(volume), VolumePlacement(host=host), index=0)
-        store.transact((record, Put(keys.volume_marker_key(host, volume), True)))
+        record = Put(keys.VOLUMES.of(volume), VolumePlacement(host=host), index=0)
+        store.transact((record, Put(keys.VOLUME_MARKERS.of(host, volume), True)))

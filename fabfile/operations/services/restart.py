@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.assignments import Assignment
-from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.rollouts import HEALTHY_DEADLINE, RestartRequest
 from nexus_agents.protocol.spec import ServiceSpec, member_names
+from nexus_agents.protocol.view import KvView
 
 from ...common.errors import HostError
 from ...common.formatting import sanitize_line
@@ -22,7 +22,7 @@ from ...health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from ...health.services_parser import KV_PREFIXES, live_hosts, parse_services_health
 from ...health.wait import poll, restart_instance
 from ...session.consul_client.api import Consul, query_first_server
-from ...session.consul_client.kv import Delete, KvEntry, KvStore, Put, json_by_key
+from ...session.consul_client.kv import Delete, KvStore, Put
 from ...session.ssh.fleet import Fleet
 
 _MARGIN = 30.0  # seconds beyond the cluster's own limits, so that the primary reports a failure first
@@ -80,16 +80,16 @@ class RestartState:
         return [i for i in self.service.instances if i.place in self.specs and self.specs[i.place].restart_id == request_id]
 
 
-def parse_restart_state(name: str, entries: Sequence[KvEntry], checks: Sequence[Mapping[str, Any]]) -> RestartState:
+def parse_restart_state(name: str, values: KvView, checks: Sequence[Mapping[str, Any]]) -> RestartState:
     """Decode the arguments of `parse_services_health`. Raises InputError if there is no such service."""
-    health, values = parse_services_health(entries, checks), json_by_key(entries)
+    health = parse_services_health(values, checks)
     service, specs, draining = find_service(health, name), dict[str, ServiceSpec](), False
     for host in live_hosts(checks):
-        assignment = try_from_data(Assignment, values.get(keys.assignment_key(host))) or Assignment(epoch=0, services={})
-        report = try_from_data(WorkerReport, values.get(keys.report_key(host))) or WorkerReport()
-        specs |= {keys.instance_place(host, spec.slot): spec for spec in assignment.services.values() if spec.name == name}
-        draining |= name in map(keys.service_of, report.services.keys() - assignment.services.keys())
-    request = try_from_data(RestartRequest, values.get(keys.restart_request_key(name)))
+        assignment = values.get(keys.ASSIGNMENTS.of(host)) or Assignment(epoch=0, services={})
+        report = values.get(keys.REPORTS.of(host)) or WorkerReport()
+        specs |= {naming.instance_place(host, spec.slot): spec for spec in assignment.services.values() if spec.name == name}
+        draining |= name in map(naming.service_of, report.services.keys() - assignment.services.keys())
+    request = values.get(keys.RESTART_REQUESTS.of(name))
     return RestartState(health, service, specs, request, draining)
 
 
@@ -100,8 +100,8 @@ def fetch_restart_state(fleet: Fleet, name: str) -> RestartState:
 
 def _fetch_states(fleet: Fleet, names: Sequence[str]) -> list[RestartState]:
     def query(consul: Consul) -> list[RestartState]:
-        entries, checks = KvStore(consul).get_prefixes(KV_PREFIXES), consul.request("GET", "/v1/health/state/any")
-        return [parse_restart_state(name, entries, checks) for name in names]
+        values, checks = KvStore(consul).get_prefixes(KV_PREFIXES), consul.request("GET", "/v1/health/state/any")
+        return [parse_restart_state(name, values, checks) for name in names]
 
     return query_first_server(manager_remotes(fleet), query)
 
@@ -124,7 +124,7 @@ def restart_service(fleet: Fleet, state: RestartState, report: Callable[[str], N
         report(f"{name}: {len(instances)} of {len(instances)} restarted")
     else:
         request = RestartRequest(id=uuid.uuid4().hex[:12])
-        store, key = KvStore(manager_remotes(fleet)), keys.restart_request_key(name)
+        store, key = KvStore(manager_remotes(fleet)), keys.RESTART_REQUESTS.of(name)
         store.put(key, request)
         follow_restart(request.id, poll(lambda: fetch_restart_state(fleet, name)), lambda: store.delete(key), report)
 
@@ -135,11 +135,11 @@ def _restart_members(fleet: Fleet, state: RestartState, report: Callable[[str], 
     if not names:
         raise HostError("cluster", f"no live host runs {', '.join(state.members)}", "inv status")
     store, request = KvStore(manager_remotes(fleet)), RestartRequest(id=uuid.uuid4().hex[:12])
-    store.transact([Put(keys.restart_request_key(name), request) for name in names])
+    store.transact([Put(keys.RESTART_REQUESTS.of(name), request) for name in names])
     try:
         follow_members(poll(lambda: _fetch_states(fleet, names)), report)
     except HostError:
-        store.transact([Delete(keys.restart_request_key(name)) for name in names])
+        store.transact([Delete(keys.RESTART_REQUESTS.of(name)) for name in names])
         raise
 
 

@@ -44,7 +44,7 @@ def stop_services(fleet: Fleet, application: ApplicationState, names: Collection
         published = fetch_published_services(servers)
         if not published.services.keys() >= set(names):
             raise OutdatedPlanError(f"the application {application.name}")
-        writes = [Put(keys.STOPS + name, new_request()) for name in names if name not in published.stops]
+        writes = [Put(keys.STOPS.of(name), new_request()) for name in names if name not in published.stops]
         KvStore(servers).transact((lock.fence, *writes))
     specs = [application.specs[name] for name in names]
     seconds = max(spec.drain_timeout + spec.stop_timeout for spec in specs)
@@ -56,14 +56,14 @@ def stop_services(fleet: Fleet, application: ApplicationState, names: Collection
 def stop_for_recovery(servers: Sequence[Remote], names: Collection[str]) -> None:
     """Stop services before they are published, so that they never start. Raises HostError."""
     for name in names:
-        KvStore(servers).put(keys.STOPS + name, replace(new_request(), for_recovery=True))
+        KvStore(servers).put(keys.STOPS.of(name), replace(new_request(), for_recovery=True))
 
 
 def resume_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:
     """End the stops in one transaction. Raises HostError if the primary does not apply that in time."""
     servers = manager_remotes(fleet)
     with application_lock(servers, application.name, command, print_message) as lock:
-        KvStore(servers).transact((lock.fence, *(Delete(keys.STOPS + name) for name in names)))
+        KvStore(servers).transact((lock.fence, *(Delete(keys.STOPS.of(name)) for name in names)))
     _wait(fleet, names, RESPONSE_TIMEOUT, lambda service: "is waiting for the primary" if service.is_stop_applied else "")
 
 

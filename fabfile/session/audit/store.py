@@ -29,7 +29,7 @@ def write_records(remotes: Iterable[Remote], records: Iterable[AuditRecord]) -> 
         try:
             for record in records:
                 # Another run may upload a queued start record late. It must not overwrite the finished record.
-                _store(remote).put(AUDIT + record.id, record.to_json(), index=0 if record.ended is None else None)
+                _store(remote).put(AUDIT.of(record.id), record.to_json(), index=0 if record.ended is None else None)
         except HostError as error:
             reason = error.first_line
             continue
@@ -66,7 +66,8 @@ def read_records(servers: Iterable[Remote]) -> list[AuditRecord]:
     errors = []
     for remote in servers:
         try:
-            records = [parse_record(entry.value) for entry in _store(remote, stale=True).get_prefix(AUDIT)]
+            stored = _store(remote, stale=True).get_prefix(AUDIT).all(AUDIT)
+            records = map(parse_record, stored.values())
             return [record for record in records if record]
         except HostError as error:
             errors.append(error)

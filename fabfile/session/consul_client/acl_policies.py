@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.delivery import CATALOG_INPUTS
 from nexus_agents.protocol.spec import content_hash
 
@@ -101,7 +101,7 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
     if kind == "orchestrator":  # runs the election and placement, and lists the instances in the catalog
         return {
             **_READ_NODES,
-            "node": {keys.CATALOG_NODE: _WRITE},
+            "node": {naming.CATALOG_NODE: _WRITE},
             "service_prefix": {"": _WRITE},
             "session": dict.fromkeys(managers, _WRITE),  # a standby destroys the session of an unresponsive primary
             "key_prefix": {keys.ROOT: _WRITE},
@@ -111,28 +111,28 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         return {
             **_READ_NODES,
             "agent": {host: _READ},
-            "key": {keys.health_key(host): _WRITE},
+            "key": {keys.INSTANCE_HEALTH.of(host): _WRITE},
             "key_prefix": {
                 keys.ROOT: {"policy": "deny"},
                 keys.NETWORK: _READ,
-                keys.assignments_prefix(host): _READ,
-                keys.reports_prefix(host): _WRITE,
+                keys.ASSIGNMENTS.prefix(host): _READ,
+                keys.REPORTS.prefix(host): _WRITE,
                 keys.STANDBY_RECORDS: _READ,
                 keys.FAILOVERS: _READ,
-                keys.standby_report_key(host, ""): _WRITE,
+                keys.STANDBY_REPORTS.prefix(host): _WRITE,
             },
         }
     if kind in ("router", "balancer"):  # reads the network state and the hosts' health, and confirms the table's version
         prefixes = {keys.NETWORK: _READ, **({keys.ROUTING: _READ} if kind == "balancer" else {})}
-        written = (keys.confirmation_key(host, kind), *([keys.RESPONSES + host] if kind == "balancer" else []))
+        written = (keys.CONFIRMATIONS.of(host, kind), *([keys.RESPONSES.of(host)] if kind == "balancer" else []))
         return {**_READ_NODES, "key_prefix": prefixes, "key": dict.fromkeys(written, _WRITE)}
     if kind == "delivery":  # reads what its own host needs, and reports what it has
-        return {"key": {keys.delivery_needs_key(host): _READ, keys.delivery_report_key(host): _WRITE}}
+        return {"key": {keys.DELIVERY_NEEDS.of(host): _READ, keys.DELIVERY_REPORTS.of(host): _WRITE}}
     if kind == "alerts":  # every host sends notifications and reports its facts; managers also evaluate the alert rules
         if host in managers:
             prefixes = {keys.ROOT: _READ, keys.ALERTS: _WRITE, keys.SILENCES: _READ}
             return {**_READ_CATALOG, "key_prefix": prefixes}
-        own_keys = {keys.host_facts_key(host): _WRITE, keys.ALERT_HEARTBEAT: _READ}
+        own_keys = {keys.HOST_FACTS.of(host): _WRITE, keys.ALERT_HEARTBEAT: _READ}
         prefixes = {keys.ALERT_OUTBOX: _WRITE, keys.SILENCES: _READ, keys.HOST_REQUESTS: _READ}
         return {**_READ_NODES, "key_prefix": prefixes, "key": own_keys}
     if kind == "records":  # follows the primary, the domains and the load balancers, and reports the public DNS records
@@ -142,11 +142,11 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         return {**_READ_NODES, "key_prefix": inputs, "key": {keys.DNS_STATUS: _WRITE}}
     if kind == "metrics":  # reads the local Consul agent's telemetry and stores the host's history
         backup_health = {"key_prefix": dict.fromkeys((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES, keys.STANDBY), _READ)}
-        own = {"agent": {host: _READ}, "key": {keys.metrics_key(host): _WRITE}}
+        own = {"agent": {host: _READ}, "key": {keys.METRICS.of(host): _WRITE}}
         return {**own, **backup_health} if host in managers else own
     if kind == "backup":  # reads what to back up and to drill, and reports the results
-        sources = (keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, keys.drill_assignments_prefix(host))
-        return {"key_prefix": {**dict.fromkeys((keys.OWNERSHIP, *sources), _READ), keys.backup_reports_prefix(host): _WRITE}}
+        sources = (keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, keys.DRILL_ASSIGNMENTS.prefix(host))
+        return {"key_prefix": {**dict.fromkeys((keys.OWNERSHIP, *sources), _READ), keys.BACKUP_REPORTS.prefix(host): _WRITE}}
     if kind == "backup-manager":  # follows the primary and the volumes, reports on the repositories and assigns drills
         outputs = (keys.REPOSITORY_STATUS, keys.DRILL_ASSIGNMENTS, keys.DRILL_RECORDS, keys.REPOSITORY_LEDGERS)
         return {**_READ_NODES, "key_prefix": {keys.ROOT: _READ, **dict.fromkeys((keys.OWNERSHIP, *outputs), _WRITE)}}

@@ -15,16 +15,17 @@ from http import HTTPStatus
 from threading import Event, Thread
 
 from nexus_agents.protocol.keys import APPLICATION_LOCKS
+from nexus_agents.protocol.locks import LockHolder
+from nexus_agents.protocol.view import KvView
 
 from ...common.errors import HostError, LockBusyError, LockLostError, NexusError
 from ...common.formatting import Reporter
 from ..ssh.remote import Remote, unguarded
 from .api import Consul, ConsulApiError, query_first_server
-from .kv import CheckSession, KvEntry, KvStore
+from .kv import CheckSession, KvStore
 from .lock_holders import (
     BUSY_HINT,
     POLL_INTERVAL,
-    LockHolder,
     describe_cluster_lock,
     fetch_blocking_lock,
     is_other_process,
@@ -65,7 +66,7 @@ class ApplicationLock:
     @property
     def fence(self) -> CheckSession:
         """An operation that makes `KvStore.transact` raise KvConflictError if the lock was lost."""
-        return CheckSession(APPLICATION_LOCKS + self._app, self._session.id)
+        return CheckSession(APPLICATION_LOCKS.of(self._app), self._session.id)
 
     def check(self) -> None:
         """Confirm with one request that the lock is still held.
@@ -150,7 +151,7 @@ def application_lock(
     while True:
         session = _Session(servers, f"nexus application {app}")
         try:
-            is_acquired = store.acquire(APPLICATION_LOCKS + app, holder, session.id)
+            is_acquired = store.acquire(APPLICATION_LOCKS.of(app), holder, session.id)
             # If this process has another application's lock, the cluster lock's holder is waiting for it.
             blocking = fetch_blocking_lock(servers) if is_acquired and not held_application_locks else None
             if is_acquired and not blocking:
@@ -170,8 +171,8 @@ def application_lock(
 
 def _wait_for_application(servers: Sequence[Remote], app: str, waiter: LockHolder, report: Reporter) -> None:
     store, reported = KvStore(servers), None
-    while (entry := store.get(APPLICATION_LOCKS + app)).session:
-        current = _parse_holder(entry)
+    while holders := _parse_holders(store.view(APPLICATION_LOCKS.of(app))):
+        current = holders[0]
         if not is_other_process(current.holder.origin):
             destroy_session(servers, current.session)
             return
@@ -186,11 +187,11 @@ def _wait_for_application(servers: Sequence[Remote], app: str, waiter: LockHolde
 def fetch_application_holders(servers: Sequence[Remote]) -> list[ApplicationHolder]:
     """Return the application locks of other processes. Raises HostError if Consul is down or has no leader."""
 
-    def query(consul: Consul) -> list[KvEntry] | None:
+    def query(consul: Consul) -> KvView | None:
         # Without a leader, a consistent read would take several seconds to fail.
         return KvStore(consul).get_prefix(APPLICATION_LOCKS) if consul.status.leader() else None
 
-    holders = (_parse_holder(entry) for entry in query_first_server(servers, query) if entry.session)
+    holders = _parse_holders(query_first_server(servers, query))
     return [held for held in holders if is_other_process(held.holder.origin)]
 
 
@@ -199,6 +200,9 @@ def destroy_session(servers: Sequence[Remote], session: str) -> None:
     query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/session/destroy/{session}"))
 
 
-def _parse_holder(entry: KvEntry) -> ApplicationHolder:
-    app = entry.key.removeprefix(APPLICATION_LOCKS)
-    return ApplicationHolder(app, entry.session, entry.try_decode(LockHolder) or _UNKNOWN_HOLDER)
+def _parse_holders(values: KvView) -> list[ApplicationHolder]:
+    return [
+        ApplicationHolder(app, session, values.get(key) or _UNKNOWN_HOLDER)
+        for app, key in values.keys_of(APPLICATION_LOCKS).items()
+        if (session := values.entry(key).session)
+    ]

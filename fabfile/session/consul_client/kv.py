@@ -12,7 +12,9 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
-from nexus_agents.protocol.codec import ProtocolError, decode, encode, parse_json, to_data, try_decode
+from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.rows import Key
+from nexus_agents.protocol.view import KvEntry, KvView
 
 from ...common.errors import HostError, parsing_host_data
 from ..ssh.remote import Remote
@@ -23,42 +25,6 @@ _WATCH_WAIT = "5s"  # shorter than the READ_TIMEOUT of the connection
 
 class KvConflictError(HostError):
     """Consul rolled back a transaction, normally because a key has changed since it was read."""
-
-
-@dataclass(frozen=True, slots=True)
-class KvEntry:
-    """A key and its stored value.
-
-    Attributes:
-        index: The ModifyIndex, for compare-and-set. 0 if the key does not exist.
-        create_index: The Raft index of the write that created the key.
-        session: The ID of the session that holds the key as a lock, if any.
-    """
-
-    key: str
-    value: bytes = b""
-    index: int = 0
-    create_index: int = 0
-    session: str = ""
-
-    @property
-    def exists(self) -> bool:
-        return self.index != 0
-
-    def decode[T](self, message_type: type[T]) -> T | None:
-        """Return the message, or None if the key does not exist. Raises ProtocolError if it is corrupt."""
-        return decode(message_type, self.value) if self.exists else None
-
-    def try_decode[T](self, message_type: type[T]) -> T | None:
-        """Return the message, or None if it is missing or corrupt."""
-        return try_decode(message_type, self.value)
-
-    def json(self) -> Any:
-        """Return the parsed value, or None if it is not valid JSON."""
-        try:
-            return parse_json(self.value)
-        except ProtocolError:
-            return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,23 +66,28 @@ class KvStore:
         self._servers = servers if isinstance(servers, Consul) else list(servers)
         self._consistency = "stale" if stale else "consistent"
 
-    def read[T](self, key: str, message_type: type[T]) -> T | None:
-        """Return the message under a key, or None if it is missing or corrupt."""
-        return self.get(key).try_decode(message_type)
+    def read[T](self, key: Key[T]) -> T | None:
+        """Return a key's value, as `KvView.get` does."""
+        return self.view(key).get(key)
+
+    def view(self, key: str) -> KvView:
+        """Return a view of one key, for a caller that needs more than `read` returns, such as the index."""
+        entry = self.get(key)
+        return KvView([entry] if entry.exists else [])
 
     def get(self, key: str) -> KvEntry:
         """Return the entry of a key, which is empty if the key does not exist."""
         return self._get(key, lambda found: _parse_entry(found) if found else KvEntry(key))[1]
 
-    def get_prefix(self, prefix: str) -> list[KvEntry]:
-        """Return the entries whose keys start with `prefix`."""
+    def get_prefix(self, prefix: str) -> KvView:
+        """Return a view of the entries whose keys start with `prefix`."""
         return self._get(prefix, _parse_entries, recurse=True)[1]
 
-    def get_prefixes(self, prefixes: Iterable[str]) -> list[KvEntry]:
-        """Return the entries under up to 64 prefixes, as of one moment."""
+    def get_prefixes(self, prefixes: Iterable[str]) -> KvView:
+        """Return a view of the entries under up to 64 prefixes, as of one moment."""
         operations = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in prefixes]
 
-        def request(consul: Consul) -> list[KvEntry]:
+        def request(consul: Consul) -> KvView:
             # py-consul's `txn.put` has no consistency mode.
             results = consul.request("PUT", f"/v1/txn?{self._consistency}", operations)["Results"] or ()
             return _parse_entries({**r["KV"], "Value": base64.b64decode(r["KV"]["Value"] or "")} for r in results)
@@ -127,7 +98,7 @@ class KvStore:
         """Return the keys that start with `prefix`, without reading their values."""
         return next(self.watch_keys(prefix))
 
-    def watch_prefix(self, prefix: str) -> Iterator[list[KvEntry]]:
+    def watch_prefix(self, prefix: str) -> Iterator[KvView]:
         """Yield the result of `get_prefix` immediately, after every change, and at least every few seconds."""
         return self._watch(prefix, _parse_entries, recurse=True)
 
@@ -202,16 +173,6 @@ class KvStore:
         return result
 
 
-def values_by_key(entries: Iterable[KvEntry]) -> dict[str, bytes]:
-    """Return the stored values, which is the input of most pure functions."""
-    return {entry.key: entry.value for entry in entries}
-
-
-def json_by_key(entries: Iterable[KvEntry]) -> dict[str, Any]:
-    """Return the parsed values. One that is not valid JSON becomes None."""
-    return {entry.key: entry.json() for entry in entries}
-
-
 def _parse_entry(fields: Mapping[str, Any]) -> KvEntry:
     return KvEntry(
         key=str(fields["Key"]),
@@ -222,8 +183,8 @@ def _parse_entry(fields: Mapping[str, Any]) -> KvEntry:
     )
 
 
-def _parse_entries(found: Iterable[Mapping[str, Any]] | None) -> list[KvEntry]:
-    return [_parse_entry(fields) for fields in found or ()]
+def _parse_entries(found: Iterable[Mapping[str, Any]] | None) -> KvView:
+    return KvView(map(_parse_entry, found or ()))
 
 
 def _encode_operation(operation: Put | Delete | CheckSession) -> dict[str, object]:

@@ -11,11 +11,11 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from nexus_agents.protocol.codec import OPTIONAL
+from nexus_agents.protocol.locks import LockHolder
 
 from ...common.errors import HostError, parsing_host_data
 from ...common.formatting import Reporter, format_local_time
@@ -29,25 +29,6 @@ from ..ssh.remote import Remote, unguarded
 POLL_INTERVAL = 0.5  # seconds between two looks at a busy lock
 BUSY_HINT = "run the command again when that one has finished; if it hangs: inv unlock"
 _SCRIPT_TIMEOUT = 15.0  # seconds; leaves time for another attempt before the lock expires
-
-
-@dataclass(frozen=True, slots=True)
-class LockHolder:
-    """The holder of a lock, as shown to other processes that try to acquire it.
-
-    Attributes:
-        id: A random ID for this acquisition.
-        owner: `user@machine`.
-        operation: The command that holds the lock.
-        origin: The machine and the process ID, for `is_other_process`.
-        changes_volumes: Whether it moves, replaces or deletes data, which outdates the checks of host and volume commands.
-    """
-
-    id: str
-    owner: str
-    operation: str
-    origin: str
-    changes_volumes: bool = field(default=False, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True)

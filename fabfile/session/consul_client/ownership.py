@@ -6,7 +6,7 @@ import hmac
 from collections.abc import Sequence
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.ownership import ORIGINAL, Ownership, OwnershipState
+from nexus_agents.protocol.ownership import Ownership, OwnershipState
 
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
@@ -28,7 +28,7 @@ def create_ownership(consul: Consul, secrets: Secrets, state: OwnershipState) ->
 
 def read_ownership(servers: Sequence[Remote]) -> Ownership:
     """Return the record. Raises HostError if no server responds."""
-    return KvStore(servers).read(keys.OWNERSHIP, Ownership) or ORIGINAL
+    return KvStore(servers).view(keys.OWNERSHIP).ownership()
 
 
 def require_owner(servers: Sequence[Remote]) -> None:

@@ -16,7 +16,7 @@ from .kv import KvStore
 
 def read_backup_policies(servers: Sequence[Remote]) -> BackupPolicies | None:
     """Return the published policies, or None if they are missing or corrupt. Raises HostError if no server responds."""
-    return KvStore(servers).read(keys.BACKUP_POLICIES, BackupPolicies)
+    return KvStore(servers).read(keys.BACKUP_POLICIES)
 
 
 def publish_repositories(servers: Sequence[Remote], cluster: Cluster, now: float) -> None:
@@ -38,7 +38,9 @@ def publish_repositories(servers: Sequence[Remote], cluster: Cluster, now: float
 def restart_schedules(servers: Sequence[Remote], now: float) -> None:
     """Count overdue backups, and the delay before a retry, from `now` in Unix seconds. Raises HostError."""
     store = KvStore(servers)
-    entry = store.get(keys.BACKUP_POLICIES)
-    if (policies := entry.try_decode(BackupPolicies)) and not policies.rejected:
+    values = store.view(keys.BACKUP_POLICIES)
+    if (policies := values.get(keys.BACKUP_POLICIES)) and not policies.rejected:
         volumes = {name: replace(policy, since=now) for name, policy in policies.volumes.items()}
-        store.put(entry.key, replace(policies, volumes=volumes, since=now), index=entry.index)
+        store.put(
+            keys.BACKUP_POLICIES, replace(policies, volumes=volumes, since=now), index=values.index(keys.BACKUP_POLICIES)
+        )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import hmac
 from collections.abc import Collection, Iterable, Mapping
+from itertools import batched
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -34,7 +35,7 @@ def store_files(servers: Iterable[Remote], contents: Mapping[str, bytes], secret
         starts = range(0, len(text), _CHUNK_CHARACTERS)
         values = {f"{chunk_prefix(path)}{n}": text[start : start + _CHUNK_CHARACTERS] for n, start in enumerate(starts)}
         if path.endswith(LOGIN_SUFFIX):  # no spec has its digest, because a new password is not a new version
-            values[keys.LOGINS + stored_name(path)] = file_digest(content)
+            values[keys.LOGINS.of(stored_name(path))] = file_digest(content)
         for key, value in values.items():
             if len(batch) == _MAX_OPERATIONS or size + len(value) > _CHUNK_CHARACTERS:
                 store.transact(batch)
@@ -47,13 +48,10 @@ def store_files(servers: Iterable[Remote], contents: Mapping[str, bytes], secret
 
 def read_files(servers: Iterable[Remote], paths: Collection[str], secrets: Secrets) -> dict[str, bytes]:
     """Return the contents by path, without those that are missing or cannot be decrypted. Raises HostError."""
-    store, prefixes = KvStore(servers), [chunk_prefix(path) for path in paths]
-    chunks = {
-        entry.key: entry.json()
-        for start in range(0, len(prefixes), _MAX_OPERATIONS)
-        for entry in store.get_prefixes(prefixes[start : start + _MAX_OPERATIONS])
-    }
-    contents = {path: decrypt_file(path, chunks, service_files_key(secrets)) for path in paths}
+    store, contents = KvStore(servers), dict[str, bytes | None]()
+    for batch in batched(paths, _MAX_OPERATIONS, strict=False):
+        chunks = store.get_prefixes(map(chunk_prefix, batch))
+        contents |= {path: decrypt_file(path, chunks, service_files_key(secrets)) for path in batch}
     return {path: content for path, content in contents.items() if content is not None}
 
 
@@ -66,7 +64,7 @@ def delete_other_files(servers: Iterable[Remote], app: str | None, needed: Itera
         file = key.rpartition("/")[0]
         if f"{file}/" not in prefixes:
             if file.endswith(LOGIN_SUFFIX):
-                unneeded.append(Delete(keys.LOGINS + stored_name(file)))
+                unneeded.append(Delete(keys.LOGINS.of(stored_name(file))))
             unneeded.append(Delete(key))
     for start in range(0, len(unneeded), _MAX_OPERATIONS):
         store.transact(unneeded[start : start + _MAX_OPERATIONS])

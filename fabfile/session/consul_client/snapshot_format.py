@@ -20,6 +20,8 @@ from typing import Any
 
 import msgpack
 
+from nexus_agents.protocol.view import KvView
+
 KEY, SESSION, INDEX, TOKEN, POLICY, ROLE = _DECODED_KINDS = 2, 3, 16, 17, 19, 23
 MAX_UNPACKED_BYTES = 1 << 30
 _META_FILE, _STATE_FILE, _CHECKSUMS_FILE = "meta.json", "state.bin", "SHA256SUMS"
@@ -64,9 +66,9 @@ class Snapshot:
         return {r.value["Key"].decode("utf-8", "backslashreplace"): r for r in self.records_of_kind(KEY)}
 
     @cached_property
-    def values(self) -> Mapping[str, bytes]:
+    def values(self) -> KvView:
         """The KV store."""
-        return {key: record.value.get("Value") or b"" for key, record in self.keys.items()}
+        return KvView.from_raw({key: record.value.get("Value") or b"" for key, record in self.keys.items()})
 
     def records_of_kind(self, kind: int) -> tuple[SnapshotRecord, ...]:
         return tuple(r for r in self.records if r.kind == kind)

@@ -20,8 +20,6 @@ from pathlib import Path
 from pyrage import decrypt, encrypt, x25519
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.ownership import Ownership
 
 from ...common.atomic_write import write_atomically
 from ...common.errors import HostError, NexusError, RefusedError, parsing_host_data
@@ -118,7 +116,7 @@ def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
             f"{name} is from an older version of Nexus Ops, and cannot be restored",
             "to continue without it: inv snapshot.restore none; see docs/guides/upgrade.md#rebuild-a-cluster",
         )
-    ownership = try_decode(Ownership, snapshot.values.get(keys.OWNERSHIP))
+    ownership = snapshot.values.get(keys.OWNERSHIP)
     # If the record had been deleted, the managed tokens show where the snapshot is from. The encryption does not: any
     # file on a manager is encrypted with this cluster's key when it is fetched.
     accessors = {record.value.get("AccessorID") for record in snapshot.records_of_kind(TOKEN)}

@@ -6,13 +6,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import Assignment
-from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.network import NetworkTable
 from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.rows import Restore
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.view import KvView
 
-DESIRED_STATE_PREFIXES = (keys.DESIRED, keys.ROUTING, keys.APPLICATIONS, keys.PREVIOUS_VERSIONS, keys.REPLICA_COUNTS)
 # New managers skip this many epochs. A worker learns of an epoch only when its assignment changes, so the lost managers may
 # have used epochs that no worker saw.
 NEW_MANAGERS_EPOCH_GAP = 10_000
@@ -20,7 +19,6 @@ MAX_EPOCH = 10**9  # larger values are corrupt
 # How far a host's disk may be ahead of the managers' records: each loss of all managers adds NEW_MANAGERS_EPOCH_GAP. A
 # larger lead is ignored, so that a compromised worker cannot exhaust the epochs.
 MAX_EPOCH_LEAD = 100 * NEW_MANAGERS_EPOCH_GAP
-KeyValues = Mapping[str, bytes]  # contents of the KV store
 Specs = Mapping[str, ServiceSpec]  # by service or, in an assignment, by instance
 
 
@@ -46,13 +44,7 @@ HostDiskStates = Mapping[str, HostDiskState]
 
 def is_desired_state_key(key: str) -> bool:
     """Return whether the key holds desired state or user data, as opposed to runtime state."""
-    if key == keys.DESIRED_HOSTS:  # describes the machines and the mesh, which a restore does not change
-        return False
-    if key.startswith(keys.STOPS):  # like a drain, a stop lasts until an operator ends it
-        return False
-    if key.startswith(keys.SERVICE_FILES):  # immutable, so a restore keeps the current ones and adds the snapshot's
-        return False
-    return not key.startswith(keys.ROOT) or key.startswith(DESIRED_STATE_PREFIXES)
+    return keys.restore_rule(key) is Restore.SNAPSHOT
 
 
 def newest_plausible_epoch(hosts: HostDiskStates, trusted: int) -> int:
@@ -73,7 +65,7 @@ def initial_epoch(hosts: HostDiskStates, managers: Iterable[str]) -> int | None:
     return newest + NEW_MANAGERS_EPOCH_GAP if newest > managers_epoch else None
 
 
-def find_orphaned_workers(values: KeyValues, hosts: HostDiskStates) -> list[str]:
+def find_orphaned_workers(values: KvView, hosts: HostDiskStates) -> list[str]:
     """Return the workers that run services that Consul has no record of, because the managers are new.
 
     Nothing may be published in this state: the services would be placed again, possibly away from their volumes.
@@ -83,7 +75,7 @@ def find_orphaned_workers(values: KeyValues, hosts: HostDiskStates) -> list[str]
     return sorted(name for name, host in hosts.items() if host.services and host.epoch > assignment_epoch(values, name))
 
 
-def assignment_epoch(values: KeyValues, host: str) -> int:
+def assignment_epoch(values: KvView, host: str) -> int:
     """Return the epoch of the host's assignment, or -1 if the assignment is missing or corrupt."""
-    assignment = try_decode(Assignment, values.get(keys.assignment_key(host)))
+    assignment = values.get(keys.ASSIGNMENTS.of(host))
     return assignment.epoch if assignment else -1

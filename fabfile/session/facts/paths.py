@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.peers import IMAGES_SCRIPT
 from nexus_agents.protocol.standby import LEASE_SCRIPT
 
@@ -104,7 +104,7 @@ AGENT_UNITS = tuple(f"nexus-{agent}.service" for agent in AGENT_BY_ROLE.values()
 AGENT_ZIPAPP = "/usr/local/lib/nexus/nexus-agents.pyz"
 STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its own subdirectory
 STOP_INSTANCE_SCRIPT = "/usr/local/lib/nexus/stop-instance.sh"
-SERVICES_SLICE_FILE = SYSTEMD_DIRECTORY + keys.SERVICES_SLICE
+SERVICES_SLICE_FILE = SYSTEMD_DIRECTORY + naming.SERVICES_SLICE
 AGENT_UNIT_FILE_FORMAT = SYSTEMD_DIRECTORY + "nexus-{}.service"
 AGENT_PATHS = (
     AGENT_ZIPAPP,
@@ -178,7 +178,7 @@ BACKUP_MANAGER_TOKEN_FILE = "/etc/nexus/secret-backup-manager-token"
 BACKUP_SNAPSHOT_TOKEN_FILE = "/etc/nexus/secret-backup-snapshot-token"
 BACKUP_SETTINGS_FILE = "/etc/nexus/backup.json"
 BACKUP_TOKEN_FILE = "/etc/nexus/secret-backup-token"
-BACKUPS_SLICE_FILE = SYSTEMD_DIRECTORY + keys.BACKUPS_SLICE
+BACKUPS_SLICE_FILE = SYSTEMD_DIRECTORY + naming.BACKUPS_SLICE
 BACKUP_PATHS = (
     BACKUPS_SLICE_FILE,
     RESTIC_BINARY,

@@ -20,7 +20,7 @@ from queue import Empty, Queue
 from threading import Thread
 from typing import Any
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ...common.errors import HostError, InputError, parsing_host_data
@@ -123,8 +123,8 @@ def service_units(name: str) -> list[str]:
     journalctl expands a pattern only when it starts. The first slots are listed by name, so that `--follow` includes
     instances that start later.
     """
-    instances = [*(keys.instance_name(name, slot) for slot in range(1, 10)), f"{name}.[1-9][0-9]*"]
-    return [*map(keys.unit_name, instances), f"nexus-release-{name}.service"]
+    instances = [*(naming.instance_name(name, slot) for slot in range(1, 10)), f"{name}.[1-9][0-9]*"]
+    return [*map(naming.unit_name, instances), f"nexus-release-{name}.service"]
 
 
 def parse_time_option(text: str, name: str = "--since") -> str:

@@ -13,8 +13,8 @@ from typing import Any
 from ...common.atomic_write import write_atomically
 from ...common.errors import HostError, InputError, RefusedError
 from ...common.refusals import Refusal
+from ...config.model.ancestry import Ancestry
 from ...config.model.cluster import Cluster
-from ...config.model.record import Ancestry
 from ...config.yaml.document import parse_yaml
 from ..ssh.connect import iter_hops, new_connection
 from ..ssh.host_keys.known_hosts import AUTHORITY_MARKER, known_hosts_files, load_pinned_keys

@@ -10,10 +10,11 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from nexus_agents.protocol.application_record import Commit
+
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.model.cluster import majority
-from ...config.model.record import Commit
 from ...config.model.secrets import Secrets
 
 STATE_FILE = "/var/lib/nexus/cluster-state"  # on each manager

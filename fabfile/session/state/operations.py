@@ -18,8 +18,8 @@ from secrets import token_hex
 from ...common.errors import HostError, NexusError, RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
+from ...config.model.ancestry import Ancestry
 from ...config.model.cluster import Cluster, Host, majority
-from ...config.model.record import Ancestry
 from ...config.model.secrets import Secrets
 from ..facts.identity import check_incarnation, check_secrets_current, read_identities
 from ..ssh.fleet import Fleet, shared_remote

@@ -9,7 +9,9 @@ import subprocess
 from itertools import pairwise
 from pathlib import Path
 
-from ...config.model.record import MAX_ANCESTORS, Ancestry, Commit
+from nexus_agents.protocol.application_record import MAX_ANCESTORS, Commit
+
+from ...config.model.ancestry import Ancestry
 
 _GIT_TIMEOUT = 10  # seconds
 _ID_LENGTH = 12

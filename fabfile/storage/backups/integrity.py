@@ -15,7 +15,6 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.backup_health import RepositoryHealth
 from nexus_agents.protocol.backups import (
     CONSUL,
-    BackupPolicies,
     BackupPolicy,
     DrillRecord,
     Finding,
@@ -101,7 +100,7 @@ def maintained_repositories(context: VolumeContext, name: str, only: str) -> tup
         InputError: The destination `only` is unknown.
     """
     require_owner(context.servers)  # otherwise the primary ignores requests
-    policies = context.kv_store.read(keys.BACKUP_POLICIES, BackupPolicies)
+    policies = context.kv_store.read(keys.BACKUP_POLICIES)
     policy = policies.volumes.get(name) if policies and name != CONSUL else policies
     if policy is None:
         raise RefusedError(Refusal.NOT_CONFIGURED, f"{name} has no scheduled backups", "inv volume.list")
@@ -115,13 +114,13 @@ def _label(name: str) -> str:
 
 def fetch_status(context: VolumeContext, name: str, destination: str) -> RepositoryStatus:
     """Return the status that the primary has recorded for a repository, or an empty status."""
-    key = keys.repository_status_key(name, destination)
-    return context.kv_store.read(key, RepositoryStatus) or RepositoryStatus()
+    key = keys.REPOSITORY_STATUS.of(name, destination)
+    return context.kv_store.read(key) or RepositoryStatus()
 
 
 def fetch_drills(context: VolumeContext, name: str) -> DrillRecord:
     """Return the record of a volume's restore drills, which can be empty."""
-    return context.kv_store.read(keys.drill_record_key(name), DrillRecord) or DrillRecord()
+    return context.kv_store.read(keys.DRILL_RECORDS.of(name)) or DrillRecord()
 
 
 def request(
@@ -133,7 +132,7 @@ def request(
         RequestError: The primary reported that the request failed.
         RefusedError: The primary does not respond, or another command has replaced the request.
     """
-    key, step = keys.repository_request_key(name, destination), _STEPS[action]
+    key, step = keys.REPOSITORY_REQUESTS.of(name, destination), _STEPS[action]
     sent = RepositoryRequest(id=secrets.token_hex(8), action=action, findings=tuple(findings))
     context.report(f"{_label(name)} in {destination}: {step}")
     context.kv_store.put(key, sent)
@@ -142,7 +141,7 @@ def request(
         while (status := fetch_status(context, name, destination)).last_request_id != sent.id:
             if status.checked_at != checked_at:
                 checked_at, deadline = status.checked_at, time.monotonic() + _IDLE_TIMEOUT
-            if context.kv_store.read(key, RepositoryRequest) != sent:
+            if context.kv_store.read(key) != sent:
                 raise RefusedError(
                     Refusal.CONCURRENT_CHANGE, "another command has replaced the request", "run this one again"
                 )
@@ -151,7 +150,7 @@ def request(
                 raise RefusedError(Refusal.TIMED_OUT, "the primary's backup manager does not respond", hint)
             time.sleep(_POLL_INTERVAL)
     finally:
-        if context.kv_store.read(key, RepositoryRequest) == sent:
+        if context.kv_store.read(key) == sent:
             context.kv_store.delete(key)
     if status.request_failure:
         raise RequestError(
@@ -203,7 +202,7 @@ def accept(context: VolumeContext, review: Review, *, yes: bool) -> None:
         if repository.findings:
             request(context, name, repository.destination, RepositoryAction.ACCEPT, repository.findings)
     if review.failed_drills and fetch_drills(context, name) == review.drills:
-        context.kv_store.put(keys.drill_record_key(name), review.drills.without_failures(review.failed_drills))
+        context.kv_store.put(keys.DRILL_RECORDS.of(name), review.drills.without_failures(review.failed_drills))
 
 
 def report_restore(context: VolumeContext, name: str) -> None:
@@ -214,4 +213,4 @@ def report_restore(context: VolumeContext, name: str) -> None:
     for destination in context.fleet.cluster.backups:
         if shrunk := fetch_status(context, name, destination).finding(FindingKind.SHRUNK):
             message = RepositoryRequest(id=secrets.token_hex(8), action=RepositoryAction.RESTORED, findings=(shrunk,))
-            context.kv_store.put(keys.repository_request_key(name, destination), message)
+            context.kv_store.put(keys.REPOSITORY_REQUESTS.of(name, destination), message)

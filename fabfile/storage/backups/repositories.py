@@ -10,21 +10,19 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.archive import ArchiveContents, ArchiveReport, ArchiveRequest
+from nexus_agents.protocol.backup_health import evaluate_backups
 from nexus_agents.protocol.backup_runs import SnapshotList
 from nexus_agents.protocol.backups import (
     CONSUL,
-    BackupPolicies,
     BackupPolicy,
     DrillRecord,
     FailureReason,
     Keyring,
-    RepositoryStatus,
     SnapshotKind,
     archive_name,
     repository_name,
     repository_of,
 )
-from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.restores import StoredBackup
 
 from ...common.concurrency import collect_within
@@ -33,9 +31,8 @@ from ...common.formatting import Reporter, quote_value
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
-from ...health.backups import parse_backup_health
 from ...health.queries import fetch_services_health
-from ...session.consul_client.kv import KvStore, values_by_key
+from ...session.consul_client.kv import KvStore
 from ...session.consul_client.ownership import read_ownership
 from ...session.ssh.remote import Remote
 from ...session.workspace.vault import backups as vault_backups
@@ -86,7 +83,7 @@ def choose_reader(context: VolumeContext) -> Remote:
 
 def fetch_policy(servers: Sequence[Remote], name: str) -> BackupPolicy | None:
     """Return the volume's deployed backup policy, if it has one."""
-    policies = KvStore(servers).read(keys.BACKUP_POLICIES, BackupPolicies)
+    policies = KvStore(servers).read(keys.BACKUP_POLICIES)
     return policies.volumes.get(name) if policies else None
 
 
@@ -164,20 +161,20 @@ def _fetch_records(context: VolumeContext, name: str) -> BackupListing | None:
     if not context.servers:
         return None
     try:
-        entries = context.kv_store.get_prefixes((*keys.BACKUP_HEALTH_INPUTS, keys.volume_key(name)))
+        values = context.kv_store.get_prefixes((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES.of(name)))
     except HostError:
         return None
-    values, names = values_by_key(entries), (name, archive_name(name))
-    policies = try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES))
-    health = parse_backup_health(entries, time.time())
+    names = name, archive_name(name)
+    policies = values.get(keys.BACKUP_POLICIES)
+    health = evaluate_backups(values, time.time())
     repositories = health.volumes[name].repositories if health and name in health.volumes else ()
     pairs = ((each, destination) for each in names for destination in context.fleet.cluster.backups)
-    statuses = {pair: try_decode(RepositoryStatus, values.get(keys.repository_status_key(*pair))) for pair in pairs}
+    statuses = {pair: values.get(keys.REPOSITORY_STATUS.of(*pair)) for pair in pairs}
     return BackupListing(
         policy=policies.volumes.get(name) if policies else None,
         following=frozenset(repository.destination for repository in repositories if repository.is_following),
         statuses={pair: status for pair, status in statuses.items() if status},
-        drills={each: try_decode(DrillRecord, values.get(keys.drill_record_key(each))) or DrillRecord() for each in names},
+        drills={each: values.get(keys.DRILL_RECORDS.of(each)) or DrillRecord() for each in names},
     )
 
 

@@ -134,7 +134,7 @@ def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> 
 
 
 def _fetch_resumable(context: VolumeContext, name: str, options: RestoreOptions) -> PendingRestore | None:
-    pending = context.kv_store.read(keys.pending_restore_key(name), PendingRestore)
+    pending = context.kv_store.read(keys.PENDING_RESTORES.of(name))
     return pending if pending and can_resume(pending, options.typed, context.survey, name, time.time()) else None
 
 
@@ -233,9 +233,9 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
             message = f"{name}: another process has changed its placement"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, message, "run the same command again")
         if restore.pending:
-            context.kv_store.put(keys.pending_restore_key(name), restore.pending)
+            context.kv_store.put(keys.PENDING_RESTORES.of(name), restore.pending)
         else:
-            context.kv_store.delete(keys.pending_restore_key(name))
+            context.kv_store.delete(keys.PENDING_RESTORES.of(name))
         if restore.host != restore.placement.host:
             pull_missing_images(context.survey, name, target, context.report)
         with operations.staging_area(target, name):
@@ -301,7 +301,7 @@ def _commit(context: VolumeContext, restore: Restore, lock: ApplicationLock) -> 
             start_generation(context, name, restore.host)
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
-            context.kv_store.put(keys.pending_restore_key(name), committed)
+            context.kv_store.put(keys.PENDING_RESTORES.of(name), committed)
         context.placements.write(replace(current, restore_id=lock.holder.id), restore.host, None)
 
 
@@ -345,4 +345,4 @@ def allow_empty_start(context: VolumeContext, name: str) -> None:
 
 def finish_restore(context: VolumeContext, name: str) -> None:
     """Delete the record of the pending restore, so that the next command starts a new restore instead of resuming."""
-    context.kv_store.delete(keys.pending_restore_key(name))
+    context.kv_store.delete(keys.PENDING_RESTORES.of(name))

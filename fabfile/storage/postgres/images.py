@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 
 from ...common.errors import RefusedError
 from ...common.formatting import sanitize_line
@@ -45,7 +45,7 @@ def check_new_image(fleet: Fleet, state: DatabaseState, desired: Database) -> No
     old, new = state.deployed.service, desired.service
     for host, name in servers if (old.image, old.image_ids) != (new.image, new.image_ids) else ():
         remote, image = fleet[host], new.image_ids.get(host, str(new.image))
-        if (running := remote.run(["docker", "exec", keys.instance_id(name), *_DESCRIBE], repeat=True)).code:
+        if (running := remote.run(["docker", "exec", naming.instance_id(name), *_DESCRIBE], repeat=True)).code:
             continue
         checked(remote.host, pull_missing_image(remote, image))
         argv = ["docker", "run", "--rm", "--network=none", "--entrypoint=", image, *_DESCRIBE]

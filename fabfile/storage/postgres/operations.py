@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.capacity import request_mb
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -97,9 +97,9 @@ def _require_restartable(servers: Sequence[Remote], plan: DatabasePlan, publishe
     if stop := published.stops.get(plan.name):
         hint = "first recover it with the `replicas` that it had" if stop.for_recovery else f"inv service.start {plan.name}"
         raise RefusedError(Refusal.SERVICE_INELIGIBLE, f"{problem} it is stopped", hint)
-    if any(keys.pause_key(host) in requests for host in (keys.ALL_HOSTS, *plan.state.copies, *plan.joining)):
+    if any(keys.PAUSES.of(host) in requests for host in (keys.ALL_HOSTS, *plan.state.copies, *plan.joining)):
         raise RefusedError(Refusal.PLACEMENT_PAUSED, f"{problem} placement is paused", "inv resume")
-    if keys.drain_key(plan.source) in requests:
+    if keys.DRAINS.of(plan.source) in requests:
         raise RefusedError(Refusal.OUTAGE_RISK, f"{problem} {plan.source} is drained", f"inv host.undrain {plan.source}")
 
 
@@ -175,7 +175,7 @@ def prepare_volumes(
             generation = plan.layout.generation if plan.layout else 0
             report(f"{plan.name}: marking the copy on {plan.source} as the one to start from")
             write_seed(fleet[plan.source], plan.volume, generation, may_create=plan.transition is Transition.CREATE)
-    return tuple(Put(keys.volume_key(placement.name), placement.value()) for placement in placements)
+    return tuple(Put(keys.VOLUMES.of(placement.name), placement.value()) for placement in placements)
 
 
 def _check_member_starts(remote: Remote, plan: DatabasePlan, member: ServiceSpec) -> None:
@@ -185,7 +185,7 @@ def _check_member_starts(remote: Remote, plan: DatabasePlan, member: ServiceSpec
         options.append(f"--volume={VOLUMES_DIRECTORY}/{plan.volume}:{member.env[VOLUME_VARIABLE]}:ro")
         # The data of a server without the `postgres` key has no record of its C library.
         query = remote.run(
-            ["docker", "exec", keys.instance_id(plan.name), "sh", "-c", "getconf GNU_LIBC_VERSION || echo musl"]
+            ["docker", "exec", naming.instance_id(plan.name), "sh", "-c", "getconf GNU_LIBC_VERSION || echo musl"]
         )
         libc = "" if query.code else query.stdout.decode(errors="replace").strip()
     before = plan.state.deployed.service.env if plan.state.deployed else member.env
@@ -223,7 +223,7 @@ def _new_placement(servers: Sequence[Remote], plan: DatabasePlan, published: Pub
 
 
 def _has_had_data(servers: Sequence[Remote], volume: str) -> bool:
-    return any(key == keys.volume_marker_key(keys.host_of(key), volume) for key in KvStore(servers).list_keys(keys.REPORTS))
+    return any(name == volume for _, name in keys.VOLUME_MARKERS.names_in(KvStore(servers).list_keys(keys.REPORTS)))
 
 
 def _pause_failover(fleet: Fleet, plan: DatabasePlan) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 
 from ...common.errors import NexusError
 from ...config.model.postgres import SERVER, Database
@@ -23,13 +23,13 @@ def find_server(health: ServicesHealth, database: Database) -> tuple[str, str]:
     if not running:
         raise NexusError(f"{database.name} is not running on any host", "inv status")
     server, instance = max(running, key=lambda candidate: candidate[1].passing)
-    return instance.host, keys.instance_name(server, instance.slot)
+    return instance.host, naming.instance_name(server, instance.slot)
 
 
 def run_in_server(fleet: Fleet, health: ServicesHealth, database: Database, argv: Sequence[str], stdin: str = "") -> str:
     """Return the stdout of a command. Raises NexusError if it fails."""
     host, instance = find_server(health, database)
-    command = ["docker", "exec", "--interactive", keys.instance_id(instance), *argv]
+    command = ["docker", "exec", "--interactive", naming.instance_id(instance), *argv]
     result = fleet[host].run(command, [stdin.encode()], timeout=_TIMEOUT)
     return checked(fleet[host].host, result).stdout.decode(errors="replace")
 

@@ -11,14 +11,14 @@ from dataclasses import replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.view import KvView
 
 from ...config.model.application import application_in
 from ...config.model.postgres import find_databases
 from ...session.consul_client.published_services import desired_services_value, parse_published
-from ...session.consul_client.stored_state import KeyValues
 
 
-def unrestorable_databases(current: KeyValues, old: KeyValues) -> set[str]:
+def unrestorable_databases(current: KvView, old: KvView) -> set[str]:
     """Return the databases that have another generation than in the snapshot, or had members and were removed."""
     if keys.DESIRED_SERVICES not in current:  # new managers compare the snapshot with the workers instead
         return set()
@@ -27,7 +27,7 @@ def unrestorable_databases(current: KeyValues, old: KeyValues) -> set[str]:
     return {name for name, spec in saved.items() if not spec.is_member and spec.generation != generations.get(name, 0)}
 
 
-def with_present_layouts(current: KeyValues, old: KeyValues) -> KeyValues:
+def with_present_layouts(current: KvView, old: KvView) -> KvView:
     """Return the snapshot's values with the members' present hosts, and with `unrestorable_databases` as they are now."""
     present, saved, kept = parse_published(current), parse_published(old), unrestorable_databases(current, old)
 
@@ -44,9 +44,12 @@ def with_present_layouts(current: KeyValues, old: KeyValues) -> KeyValues:
         return old
     # Without a spec or this mark, the primary would stop members that a recovery has left running.
     withheld = {name: app for name, app in present.unreadable.items() if name in saved.services and name not in specs}
-    values = {**old, keys.DESIRED_SERVICES: encode(desired_services_value(specs, {**saved.unreadable, **withheld}))}
+    values: dict[str, bytes] = {
+        **old.raw,
+        keys.DESIRED_SERVICES: encode(desired_services_value(specs, {**saved.unreadable, **withheld})),
+    }
     for app, record in saved.records.items():
         settings = {name: own for name, own in record.settings.items() if name in specs and not is_kept(specs[name])}
         settings |= {n: own for n, own in application_in(present, app).settings.items() if n in specs and is_kept(specs[n])}
-        values[keys.APPLICATIONS + app] = encode(replace(record, settings=settings))
-    return values
+        values[keys.APPLICATIONS.of(app)] = encode(replace(record, settings=settings))
+    return KvView.from_raw(values, old)

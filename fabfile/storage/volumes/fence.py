@@ -8,22 +8,20 @@ needs the host's cooperation. The host's data is never deleted.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
-from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import Assignment
-from nexus_agents.protocol.codec import try_from_data
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.reports import WorkerReport
 from nexus_agents.protocol.spec import DesiredServices
+from nexus_agents.protocol.view import KvView
 
 from ...common.errors import HostError
 from ...health.network import TableConfirmation, parse_network_health
 from ...health.services_parser import KV_PREFIXES, live_hosts
 from ...session.consul_client.api import Consul, query_first_server
-from ...session.consul_client.kv import KvStore, json_by_key
+from ...session.consul_client.kv import KvStore
 from ...session.ssh.errors import command_error
 from ...session.ssh.remote import Remote
 from .model import Placement, VolumeSurvey, named_volumes
@@ -86,19 +84,16 @@ def fence_warning(survey: VolumeSurvey, placement: Placement) -> str:
     return f"{host} has left the cluster. Keep it powered off, or it runs its services on stale data"
 
 
-def evaluate_fence(
-    values: Mapping[str, Any], live: Collection[str], placement: Placement, previous: FenceState
-) -> FenceState:
+def evaluate_fence(values: KvView, live: Collection[str], placement: Placement, previous: FenceState) -> FenceState:
     """Evaluate the fence around the placement's host.
 
     Args:
-        values: Consul's decoded KV values by key.
         live: The hosts that are up.
         previous: The last result. Its table version is reused, so that later table changes do not prolong the wait.
     """
     host, network = placement.host, parse_network_health(values, live)
-    assignment = try_from_data(Assignment, values.get(keys.assignment_key(host)))
-    desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
+    assignment = values.get(keys.ASSIGNMENTS.of(host))
+    desired = values.get(keys.DESIRED_SERVICES) or DesiredServices(services={})
     services = [name for name, spec in desired.services.items() if placement.name in named_volumes(spec)]
     entries = network.table.services if network.table else {}
     if assignment and any(placement.name in named_volumes(spec) for spec in assignment.services.values()):
@@ -107,12 +102,12 @@ def evaluate_fence(
         return FenceState()
     version = previous.withdrawn_in or network.version
     behind = [agent for agent in network.unconfirmed(version) if agent.host != host]
-    report = try_from_data(WorkerReport, values.get(keys.report_key(host))) or WorkerReport()
+    report = values.get(keys.REPORTS.of(host)) or WorkerReport()
     return FenceState(
         withdrawn_in=version,
         pending=tuple(agent for agent in behind if not agent.host_down),
         down=tuple(sorted({agent.host for agent in behind if agent.host_down})),
-        is_running=host in live and any(keys.service_of(instance) in services for instance in report.services),
+        is_running=host in live and any(naming.service_of(instance) in services for instance in report.services),
     )
 
 
@@ -143,7 +138,7 @@ def _wait_for_fence(servers: Sequence[Remote], survey: VolumeSurvey, placement: 
     state, started = FenceState(), time.monotonic()
 
     def observe(consul: Consul) -> FenceState:
-        values = json_by_key(KvStore(consul).get_prefixes(KV_PREFIXES))
+        values = KvStore(consul).get_prefixes(KV_PREFIXES)
         live = live_hosts(consul.request("GET", "/v1/health/state/any?consistent"))
         return evaluate_fence(values, live, placement, state)
 
@@ -178,7 +173,7 @@ def stop_stale_copy(remote: Remote, survey: VolumeSurvey, name: str, suffix: str
     The rename comes first: the worker still has its old assignment, but does not start a service whose volume is missing.
     """
     host = remote.host.name
-    units = [f"{keys.instance_id(service)}.*" for service in survey.services(name)]
+    units = [f"{naming.instance_id(service)}.*" for service in survey.services(name)]
     try:
         for line in run_volume_script(remote, "retire", name, suffix):
             report(f"{host}: the stale copy is saved as {line.removeprefix('saved ')}")

@@ -1,6 +1,6 @@
 """Named volumes: their placements, directories, users and state.
 
-A volume's placement is the KV entry `keys.volume_key`, which names a host. The data is in /var/lib/nexus-volumes/NAME on
+A volume's placement is the KV entry `keys.VOLUMES`, which names a host. The data is in /var/lib/nexus-volumes/NAME on
 that host. This module does no I/O.
 """
 
@@ -10,10 +10,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.assignments import Assignment
-from nexus_agents.protocol.codec import decode, try_decode
+from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.salvage import StrandedCopy
 from nexus_agents.protocol.spec import ServiceSpec
@@ -292,16 +292,12 @@ def volume_owners(name: str, published: Published, configured: Iterable[ServiceS
     return {prefix} if is_application else {prefix, DEFAULT_APP}  # a plain name may also contain `_`
 
 
-def parse_placement(key: str, value: bytes | str | None, index: int) -> Placement:
-    """Parse a KV entry under `keys.VOLUMES`.
-
-    A corrupt entry results in a placement with an empty host. The primary interprets such an entry in the same way.
-    """
-    placement = try_decode(VolumePlacement, value) or VolumePlacement()
+def parse_placement(name: str, placement: VolumePlacement, index: int) -> Placement:
+    """Convert the value and the ModifyIndex of a key in `keys.VOLUMES`."""
     hold = placement.hold or VolumeHold()
     reason = sanitize_line(hold.reason) if placement.hold else None
     return Placement(
-        name=key.removeprefix(keys.VOLUMES),
+        name=name,
         host=placement.host,
         hold=reason,
         since=float(hold.since),
@@ -427,7 +423,7 @@ def describe_volume_users(name: str, services: Iterable[str], lines: Iterable[st
             assignment no longer lists the services.
         lines: The output of `volume.sh users`.
     """
-    prefixes = tuple(f"{keys.instance_id(service)}." for service in services)  # match the units of all slots
+    prefixes = tuple(f"{naming.instance_id(service)}." for service in services)  # match the units of all slots
     users = []
     for kind, _, rest in (line.partition(" ") for line in lines):
         if kind == "assignments":

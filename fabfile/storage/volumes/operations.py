@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ...common.formatting import format_file_timestamp
@@ -76,7 +76,7 @@ class VolumeContext:
                 lock = application_lock(self.servers, app, self.command, self.report, changes_volumes=True)
                 held = stack.enter_context(lock)
                 stack.enter_context(guarded_by(held.check))
-            desired = self.kv_store.read(keys.DESIRED_SERVICES, DesiredServices)
+            desired = self.kv_store.read(keys.DESIRED_SERVICES)
             for name in names:
                 if _mounted_by(desired.services.values() if desired else (), name) - _mounted_by(self.survey.specs, name):
                     problem = f"{name}: another process has changed its services"
@@ -217,7 +217,7 @@ def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
             if not placement.index
             else release_hold(context.placements, placement.name)
         )
-        context.kv_store.delete(keys.pending_restore_key(placement.name))
+        context.kv_store.delete(keys.PENDING_RESTORES.of(placement.name))
         rename_old_copies(context, placement.name, [context.fleet[host] for host in stale_hosts])
         for_each_host(
             (r for r in context.fleet if r.host.name in context.survey.free),

@@ -157,12 +157,16 @@ def start_generation(context: VolumeContext, volume: str, host: str) -> None:
 
 def _publish(context: VolumeContext, database: Database) -> None:
     for _ in range(_MAX_ATTEMPTS):
-        entry = context.kv_store.get(keys.DESIRED_SERVICES)
-        published = parse_published({entry.key: entry.value})
+        values = context.kv_store.view(keys.DESIRED_SERVICES)
+        published = parse_published(values)
         if database.name not in published.services:
             break
         specs = {**published.services, **{spec.name: spec for spec in database.specs}}
-        if context.kv_store.put(entry.key, desired_services_value(specs, published.unreadable), index=entry.index):
+        if context.kv_store.put(
+            keys.DESIRED_SERVICES,
+            desired_services_value(specs, published.unreadable),
+            index=values.index(keys.DESIRED_SERVICES),
+        ):
             return
     raise _changed_error(database.name)
 

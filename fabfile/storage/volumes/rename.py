@@ -7,15 +7,16 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.view import KvView
 from nexus_agents.protocol.volumes import RENAMING
 
 from ...common.errors import NexusError, RefusedError
 from ...common.refusals import Refusal
 from ...session.consul_client.application_lock import ApplicationLock
-from ...session.consul_client.kv import Delete, KvConflictError, KvEntry, Put, values_by_key
+from ...session.consul_client.kv import Delete, KvConflictError, Put
 from .checks import VolumeChange
 from .operations import VolumeContext, require_safe_layout
-from .rename_plan import Rename, RenameStage, Values, plan_rename, record_prefixes, renamed_records
+from .rename_plan import Rename, RenameStage, plan_rename, record_prefixes, renamed_records
 from .transfer import run_volume_script
 from .users import VolumeUsers, wait_until_unused
 
@@ -67,7 +68,7 @@ def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], No
             _switch(context, plan)
         yield stopped_at
         context.placements.delete_data_markers(old)
-        obsolete = keys.volume_key(old), keys.pending_restore_key(old), keys.backup_report_key(plan.source.host, old)
+        obsolete = keys.VOLUMES.of(old), keys.PENDING_RESTORES.of(old), keys.BACKUP_REPORTS.of(plan.source.host, old)
         context.kv_store.transact(Delete(key) for key in obsolete)
 
 
@@ -77,7 +78,7 @@ def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) 
     On failure, the holds are undone, unless this command is resuming an earlier rename.
     """
     source, remote = plan.source, context.fleet[plan.source.host]
-    key, marker = keys.volume_key(plan.new), keys.volume_marker_key(source.host, plan.new)
+    key, marker = keys.VOLUMES.of(plan.new), keys.VOLUME_MARKERS.of(source.host, plan.new)
     users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
     is_new = plan.stage is RenameStage.NOT_STARTED
     claimed = context.placements.refresh(source).claimed_by(context.command, lock.session, is_serving=True)
@@ -87,23 +88,23 @@ def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) 
         value = replace(held, hold=RENAMING).value()
         # The marker stops the worker from creating an empty directory, even if a restored Consul snapshot drops the hold.
         added = Put(key, value), Put(marker, True)
-        context.kv_store.transact((lock.fence, Put(keys.volume_key(source.name), value, index=held.index), *added))
+        context.kv_store.transact((lock.fence, Put(keys.VOLUMES.of(source.name), value, index=held.index), *added))
     except BaseException:
         if is_new:
             with suppress(NexusError):
-                _write(context, {key: None, marker: None, keys.volume_key(source.name): replace(source, hold=None).value()})
+                _write(context, {key: None, marker: None, keys.VOLUMES.of(source.name): replace(source, hold=None).value()})
         raise
 
 
 def _switch(context: VolumeContext, plan: Rename) -> None:
     old, remote = plan.source.name, context.fleet[plan.source.host]
-    key, released = keys.volume_key(plan.new), replace(plan.source, hold=None).value()
+    key, released = keys.VOLUMES.of(plan.new), replace(plan.source, hold=None).value()
     try:
         run_volume_script(remote, "rename", old, plan.new)
         for remaining in reversed(range(_MAX_ATTEMPTS)):
-            entries = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
+            values = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
             try:
-                return _write(context, {**renamed_records(values_by_key(entries), old, plan.new), key: released}, entries)
+                return _write(context, {**renamed_records(values, old, plan.new), key: released}, values)
             except KvConflictError:  # other applications publish to the same keys
                 if not remaining:
                     raise
@@ -112,18 +113,17 @@ def _switch(context: VolumeContext, plan: Rename) -> None:
         raise
 
 
-def _read_records(context: VolumeContext, old: str, new: str) -> Values:
-    return values_by_key(context.kv_store.get_prefixes(record_prefixes(old, new)))
+def _read_records(context: VolumeContext, old: str, new: str) -> KvView:
+    return context.kv_store.get_prefixes(record_prefixes(old, new))
 
 
-def _write(context: VolumeContext, messages: Mapping[str, object], based_on: list[KvEntry] | None = None) -> None:
+def _write(context: VolumeContext, messages: Mapping[str, object], based_on: KvView | None = None) -> None:
     """Write the messages, given by KV key, in one transaction. A message of None deletes its key.
 
     Raises:
         KvConflictError: A key to write has changed since `based_on` was read. By default, the keys are read now.
     """
-    entries = context.kv_store.get_prefixes(messages.keys()) if based_on is None else based_on
-    indexes = {entry.key: entry.index for entry in entries}
+    values = context.kv_store.get_prefixes(messages.keys()) if based_on is None else based_on
     context.kv_store.transact(
-        Delete(key) if message is None else Put(key, message, index=indexes.get(key, 0)) for key, message in messages.items()
+        Delete(key) if message is None else Put(key, message, index=values.index(key)) for key, message in messages.items()
     )

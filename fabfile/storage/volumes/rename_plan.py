@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import qualified_name
-from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
+from nexus_agents.protocol.assignments import ReleaseState
 from nexus_agents.protocol.backups import (
-    BackupPolicies,
-    DrillRecord,
     FindingKind,
     RepositoryStatus,
     archive_name,
 )
-from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.rollouts import Rollout
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.view import KvView
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
 
 from ...common.errors import InputError, RefusedError
@@ -27,8 +23,6 @@ from ...common.refusals import Refusal
 from ...config.model.versions import is_rolled_back, version_digest
 from .checks import plan_backup, refuse_replicated, refuse_standby, require_single_host
 from .model import PERSISTENT_HOLDS, Placement, VolumeSurvey
-
-Values = Mapping[str, bytes]  # by KV key
 
 _MAX_NAME_LENGTH = 63  # as in services.yml
 _MAX_RECORDS = 60  # Consul allows 64 operations per transaction
@@ -75,11 +69,11 @@ def record_prefixes(old: str, new: str) -> tuple[str, ...]:
     """Return the KV prefixes of all records that `plan_rename` and `renamed_records` read or replace."""
     services = (keys.DESIRED_SERVICES, keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS, keys.ROLLOUTS, keys.RELEASES)
     names = old, new, archive_name(old), archive_name(new)
-    backups = (key for name in names for key in (keys.repository_status_key(name, ""), keys.drill_record_key(name)))
+    backups = (key for name in names for key in (keys.REPOSITORY_STATUS.prefix(name), keys.DRILL_RECORDS.of(name)))
     return (*services, keys.BACKUP_POLICIES, *backups)
 
 
-def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, command: str) -> Rename | None:
+def plan_rename(survey: VolumeSurvey, values: KvView, *, old: str, new: str, command: str) -> Rename | None:
     """Return the rename that `command` starts or resumes, or None if only the new name exists.
 
     Raises:
@@ -115,7 +109,7 @@ def _exists(survey: VolumeSurvey, name: str) -> bool:
     return name in (*survey.placements, *(directory.name for directory in survey.directories), *mounted)
 
 
-def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str, command: str) -> Placement:
+def _check_start(survey: VolumeSurvey, values: KvView, old: str, new: str, command: str) -> Placement:
     held = survey.placements.get(old)
     if held and held.hold is not None and (held.hold in PERSISTENT_HOLDS or held.command != command):
         hint = f"finish it: inv {sanitize_line(held.command)}" if held.command else "inv volume.list"
@@ -131,14 +125,13 @@ def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str, comma
     if stale := [d.host for d in survey.directories if d.name == old and d.host != source.host]:
         problem = f"{stale[0]} has an outdated copy of {old}, which a new volume of that name would use"
         raise RefusedError(Refusal.VOLUME_AMBIGUOUS, problem, f"set it aside: inv volume.move {old} {source.host}")
-    statuses = (_below(values, keys.repository_status_key(name, ""), RepositoryStatus) for name in (old, archive_name(old)))
-    if any(status.findings for by_destination in statuses for status in by_destination.values()):
+    if any(status.findings for name in (old, archive_name(old)) for status in _statuses(values, name).values()):
         problem = f"the backups of {old} have an open finding, which a rename would hide"
         raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, problem, f"repair or accept it first: inv volume.check {old}")
     return source
 
 
-def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
+def renamed_records(values: KvView, old: str, new: str) -> dict[str, object]:
     """Return the messages to write, by key, so that every version of every service and the backup policy use `new`.
 
     Each version gets the revision that a deploy would compute. The release records get the same revisions, so that no
@@ -149,9 +142,9 @@ def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
     """
     desired = _desired(values)
     records: dict[str, object] = {}
-    for prefix in (keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS):
-        stored = _below(values, prefix, ServiceSpec).items()
-        records |= {prefix + name: _renamed_spec(spec, old, new) for name, spec in stored if old in spec.pinned_volumes}
+    for family in (keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS):
+        stored = values.all(family).items()
+        records |= {family.of(name): _renamed_spec(spec, old, new) for name, spec in stored if old in spec.pinned_volumes}
     specs = {name: _renamed_spec(spec, old, new) for name, spec in desired.services.items()}
     for name, spec in desired.services.items():
         records |= _renamed_progress(values, spec, old, new)
@@ -160,14 +153,14 @@ def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
             specs[name] = replace(specs[name], rolled_back_from=replace(spec.rolled_back_from, version=rejected))
     if specs != desired.services:
         records[keys.DESIRED_SERVICES] = DesiredServices(services=specs)
-    if (policies := try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES))) and old in policies.volumes:
+    if (policies := values.get(keys.BACKUP_POLICIES)) and old in policies.volumes:
         volumes = {new if name == old else name: policy for name, policy in policies.volumes.items()}
         records[keys.BACKUP_POLICIES] = replace(policies, volumes=volumes)
-        for destination, status in _below(values, keys.repository_status_key(old, ""), RepositoryStatus).items():
-            records[keys.repository_status_key(new, destination)] = _inherited_status(status)
+        for destination, status in _statuses(values, old).items():
+            records[keys.REPOSITORY_STATUS.of(new, destination)] = _inherited_status(status)
     for source, target in ((old, new), (archive_name(old), archive_name(new))):
-        if drills := try_decode(DrillRecord, values.get(keys.drill_record_key(source))):
-            records[keys.drill_record_key(target)] = drills
+        if drills := values.get(keys.DRILL_RECORDS.of(source)):
+            records[keys.DRILL_RECORDS.of(target)] = drills
     if len(records) > _MAX_RECORDS:
         raise RefusedError(Refusal.VOLUME_IN_USE, f"too many services use {old} to update them in one transaction")
     return records
@@ -191,39 +184,40 @@ def _renamed_spec(spec: ServiceSpec, old: str, new: str) -> ServiceSpec:
     return replace(spec, volumes=mounts).with_computed_revision() if old in spec.pinned_volumes else spec
 
 
-def _renamed_progress(values: Values, spec: ServiceSpec, old: str, new: str) -> dict[str, object]:
+def _renamed_progress(values: KvView, spec: ServiceSpec, old: str, new: str) -> dict[str, object]:
     """Return the rewritten records of the service's rollout and release command, by key, if the rename affects them."""
     revisions = {spec.revision: _renamed_spec(spec, old, new).revision}
     records: dict[str, object] = {}
-    if rollout := try_decode(Rollout, values.get(key := keys.rollout_key(spec.name))):
+    if rollout := values.get(keys.ROLLOUTS.of(spec.name)):
         revision = revisions.get(rollout.revision, rollout.revision)
         if (renamed := replace(rollout, revision=revision, previous=_renamed_spec(rollout.previous, old, new))) != rollout:
-            records[key] = renamed
-    release = try_decode(ReleaseRecord, values.get(key := keys.release_key(spec.name)))
+            records[keys.ROLLOUTS.of(spec.name)] = renamed
+    release = values.get(keys.RELEASES.of(spec.name))
     if release and old in spec.pinned_volumes:
         if release.state is ReleaseState.RUNNING:
             problem = f"the release command of {spec.name} is running"
             raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, "wait until it has finished: inv service.list")
-        records[key] = replace(release, revision=revisions.get(release.revision, release.revision))
+        records[keys.RELEASES.of(spec.name)] = replace(release, revision=revisions.get(release.revision, release.revision))
     return records
 
 
-def _rejected_version(values: Values, spec: ServiceSpec) -> ServiceSpec:
+def _rejected_version(values: KvView, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec of the version that was rolled back. Raises RefusedError if that spec is no longer stored.
 
     The next deploy must still recognize the rejected version after the rename. Otherwise it would start that version again.
     """
-    stored = try_decode(ServiceSpec, values.get(keys.previous_version_key(spec.name)))
+    stored = values.get(keys.PREVIOUS_VERSIONS.of(spec.name))
     if stored and spec.rolled_back_from and version_digest(stored) == spec.rolled_back_from.version:
         return stored
     problem = f"{spec.name} is rolled back, and after a rename, a deploy would start the rejected version again"
     raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, "first deploy a working version with the volume's old name")
 
 
-def _desired(values: Values) -> DesiredServices:
-    return try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
+def _desired(values: KvView) -> DesiredServices:
+    return values.get(keys.DESIRED_SERVICES) or DesiredServices(services={})
 
 
-def _below[T](values: Values, prefix: str, message_type: type[T]) -> dict[str, T]:
-    decoded = ((key, try_decode(message_type, value)) for key, value in values.items() if key.startswith(prefix))
-    return {key.removeprefix(prefix): message for key, message in decoded if message}
+def _statuses(values: KvView, repository: str) -> dict[str, RepositoryStatus]:
+    """Return a repository's status in each destination."""
+    stored = ((name.partition("/"), status) for name, status in values.all(keys.REPOSITORY_STATUS).items())
+    return {destination: status for (name, _, destination), status in stored if name == repository}

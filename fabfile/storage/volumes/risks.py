@@ -12,13 +12,11 @@ from itertools import combinations_with_replacement
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import short_name
-from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.capacity import missing_labels, named_hosts
-from nexus_agents.protocol.codec import StrEnum, try_decode
-from nexus_agents.protocol.network import DesiredHosts
-from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec, VolumeMount, writes_data
-from nexus_agents.protocol.volumes import VolumePlacement
+from nexus_agents.protocol.codec import StrEnum
+from nexus_agents.protocol.spec import Replicas, ServiceSpec, VolumeMount, writes_data
+from nexus_agents.protocol.view import KvView
 
 from ...common.formatting import format_interval
 from ...config.model.backups import backup_policies, with_repositories, with_volume_policies
@@ -110,33 +108,27 @@ class DataState:
         return {name for name, labels in self.workers.items() if not missing_labels(spec.labels, name, labels)}
 
 
-def parse_data_state(values: Mapping[str, bytes]) -> DataState:
-    """Build a `DataState` from the KV values under STATE_PREFIXES, given by key.
+def parse_data_state(values: KvView) -> DataState:
+    """Build a `DataState` from a view of STATE_PREFIXES.
 
     If a service's published spec is lost or corrupt, the spec in a host's assignment is used instead.
     """
-    desired = try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES))
-    listed = try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS))
+    desired = values.get(keys.DESIRED_SERVICES)
+    listed = values.get(keys.DESIRED_HOSTS)
     specs = dict(desired.services) if desired else {}
     assigned_hosts: dict[str, set[str]] = {}
-    for key, value in values.items():
-        host = key.removeprefix(keys.ASSIGNMENTS).partition("/")[0]
-        assignment = try_decode(Assignment, value) if key == keys.assignment_key(host) else None
-        for spec in assignment.services.values() if assignment else ():
+    for host, assignment in values.all(keys.ASSIGNMENTS).items():
+        for spec in assignment.services.values():
             assigned_hosts.setdefault(spec.name, set()).add(host)
             if desired is None or any(entry.key == spec.name for entry in desired.rejected):
                 specs[spec.name] = spec
     return DataState(
         specs=specs,
-        backups=try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES)) or BackupPolicies(),
+        backups=values.get(keys.BACKUP_POLICIES) or BackupPolicies(),
         workers={name: host.labels for name, host in listed.hosts.items() if "worker" in host.roles} if listed else {},
-        volume_hosts={
-            key.removeprefix(keys.VOLUMES): (try_decode(VolumePlacement, value) or VolumePlacement()).host
-            for key, value in values.items()
-            if key.startswith(keys.VOLUMES)
-        },
+        volume_hosts={name: placement.host for name, placement in values.all(keys.VOLUMES).items()},
         assigned_hosts=assigned_hosts,
-        stopped=frozenset(name for name in specs if keys.STOPS + name in values),
+        stopped=frozenset(name for name in specs if keys.STOPS.of(name) in values),
     )
 
 

@@ -11,15 +11,15 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.standby import evaluate_standbys
 
 from ...common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import sanitize_line
 from ...common.refusals import Refusal
 from ...config.model.application import deployed_services, with_undeployed
 from ...config.model.service import Published, Services
-from ...health.standbys import parse_standbys
 from ...session.consul_client.api import member_liveness, query_first_server
-from ...session.consul_client.kv import KvStore, json_by_key
+from ...session.consul_client.kv import KvStore
 from ...session.consul_client.published_services import read_published_services
 from ...session.ssh.fleet import Fleet, for_each_host
 from ...session.ssh.remote import Remote
@@ -49,8 +49,11 @@ class PlacementStore:
 
     def all(self) -> dict[str, Placement]:
         """Return all placements by volume name."""
-        placements = (parse_placement(entry.key, entry.value, entry.index) for entry in self._kv.get_prefix(keys.VOLUMES))
-        return {placement.name: placement for placement in placements}
+        values = self._kv.get_prefix(keys.VOLUMES)
+        return {
+            name: parse_placement(name, stored, values.index(keys.VOLUMES.of(name)))
+            for name, stored in values.all(keys.VOLUMES).items()
+        }
 
     def get(self, name: str) -> Placement | None:
         """Return the volume's placement, or None if none is recorded."""
@@ -67,7 +70,7 @@ class PlacementStore:
         after = replace(before, host=host, hold=hold, since=0 if hold is None else before.since or round(time.time(), 3))
         if hold is None:  # the host's copy becomes the active one
             after = replace(after, fenced=tuple(other for other in after.fenced if other != host))
-        self._kv.put(keys.volume_key(before.name), after.value(), index=before.index)
+        self._kv.put(keys.VOLUMES.of(before.name), after.value(), index=before.index)
         stored = self.get(before.name)  # the write may have succeeded even if a response was lost
         if stored is None or stored.value() != after.value():
             problem = f"{before.name}: another process has changed its placement"
@@ -95,7 +98,7 @@ class PlacementStore:
 
     def delete(self, placement: Placement) -> None:
         """Delete the entry, unless it changed since it was read."""
-        self._kv.delete(keys.volume_key(placement.name), index=placement.index)
+        self._kv.delete(keys.VOLUMES.of(placement.name), index=placement.index)
 
     def delete_data_markers(self, name: str, host: str = "") -> None:
         """Delete the volume's data marker for `host`, or for all hosts, so that the volume may start empty.
@@ -103,9 +106,9 @@ class PlacementStore:
         A marker records that a worker has had the volume's data. While the marker exists, the worker refuses to create
         an empty directory for the volume.
         """
-        for key in self._kv.list_keys(keys.REPORTS):
-            if key.count("/") > 2 and key == keys.volume_marker_key(host or keys.host_of(key), name):
-                self._kv.delete(key)
+        for marked_host, volume in keys.VOLUME_MARKERS.names_in(self._kv.list_keys(keys.REPORTS)):
+            if volume == name and host in ("", marked_host):
+                self._kv.delete(keys.VOLUME_MARKERS.of(marked_host, name))
 
 
 def survey_volumes(
@@ -159,7 +162,7 @@ def survey_volumes(
         {host: free for host, (free, _) in listings.items()},
         unreachable,
         frozenset(host for host in known_hosts if not alive.get(host)),  # Consul drops members that have been down for days
-        parse_standbys(json_by_key(KvStore(servers).get_prefixes((keys.STANDBY, keys.NETWORK_TABLE))), time.time()),
+        evaluate_standbys(KvStore(servers).get_prefixes((keys.STANDBY, keys.NETWORK_TABLE)), time.time()),
     )
     return survey, servers
 

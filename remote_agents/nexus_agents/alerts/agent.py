@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.atomic_files import write_atomically
-from ..common.consul import Consul, ConsulError, KvSnapshot
+from ..common.consul import Consul, ConsulError, read_prefixes
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Event, now, on_stop_signal, wall_time
 from ..protocol import keys
@@ -100,17 +100,12 @@ class AlertAgent:
             return False
 
     def _sync_with_cluster(self) -> None:
-        trees = [{"KV": {"Verb": "get-tree", "Key": key}} for key in (keys.ALERT_OUTBOX, *_MUTING_PREFIXES)]
-        results = [result["KV"] for result in (self._consul.put("/v1/txn", trees) or {}).get("Results") or ()]
-        entries = [entry for entry in results if entry["Key"].startswith(keys.ALERT_OUTBOX)]
-        self._muting_state = AlertInputs(KvSnapshot(results, self._muting_state.values))
-        self._dispatcher.update(entries)
+        values = read_prefixes(self._consul, keys.ALERT_OUTBOX, *_MUTING_PREFIXES, previous=self._muting_state.values)
+        self._muting_state = AlertInputs(values)
+        self._dispatcher.update(values)
         self._publish_facts()
         if self._evaluator:
-            queued = {
-                keys.ALERT_OUTBOX + name: message
-                for name, message in self._muting_state.values.below(Notification, keys.ALERT_OUTBOX).items()
-            }
+            queued = {keys.ALERT_OUTBOX + name: message for name, message in values.all(keys.ALERT_OUTBOX).items()}
             self._evaluator.tick(queued, self._certificates.certificates)
 
     def _publish_facts(self) -> None:
@@ -129,7 +124,7 @@ class AlertAgent:
             self._systemd_responded_at = now()
         without_times = replace(facts, at=0.0, last_snapshot_at=None)
         if without_times != self._published_facts or now() - self._facts_published_at >= FACTS_REFRESH_INTERVAL:
-            self._consul.put(f"/v1/kv/{keys.host_facts_key(self._settings['host'])}", to_data(facts))
+            self._consul.put(f"/v1/kv/{keys.HOST_FACTS.of(self._settings['host'])}", to_data(facts))
             self._published_facts, self._facts_published_at = without_times, now()
 
     def _check_no_leader(self, has_leader: bool) -> None:

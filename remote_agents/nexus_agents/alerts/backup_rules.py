@@ -28,7 +28,7 @@ def backup_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterato
 
     They name no host: the data is also at risk while its host is drained, dead or removed.
     """
-    health = evaluate_backups(cluster.values.get, now)
+    health = evaluate_backups(cluster.values, now)
     if health is None:
         return
     if not (ownership := cluster.values.ownership()).is_owner:

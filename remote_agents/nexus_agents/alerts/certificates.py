@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 from ..common.consul import Consul, ConsulError
 from ..common.runtime import Thread, sleep, wall_time
 from ..protocol import keys
-from ..protocol.codec import try_from_data
 from ..protocol.routes import RouteTable
 from . import sender
 from .x509 import NO_CERTIFICATE
@@ -59,7 +58,7 @@ class CertificateMonitor(Thread):
     def run(self) -> None:
         while self._balancers:
             try:
-                routes = try_from_data(RouteTable, self._consul.read(keys.ROUTES)[1])
+                routes = self._consul.read(keys.ROUTES)
             except ConsulError:
                 sleep(RETRY_DELAY)
                 continue

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from ..protocol import keys
 from ..protocol.alerts import Condition
-from ..protocol.delivery import Cause, DeliveryReport, HostNeeds
+from ..protocol.delivery import Cause
 from ..protocol.delivery_health import describe_gaps, find_gaps, group_gaps
 from ..protocol.host_health import Rules
 from .cluster_state import AlertInputs
@@ -17,8 +17,8 @@ def delivery_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Itera
     """Yield a condition per live host that reports a missing artifact. The rule `agent` covers one that does not report."""
     if "delivery" not in rules or cluster.primary is None:
         return
-    records = cluster.values.below(HostNeeds, keys.DELIVERY_NEEDS)
-    reports = cluster.values.below(DeliveryReport, keys.DELIVERY_REPORTS)
+    records = cluster.values.all(keys.DELIVERY_NEEDS)
+    reports = cluster.values.all(keys.DELIVERY_REPORTS)
     gaps = find_gaps(records, reports, cluster.primary.epoch, now)
     groups = group_gaps(
         g for g in gaps if cluster.alive.get(g.host) and not g.is_tolerated and g.cause is not Cause.UNCONFIRMED

@@ -6,12 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..common.consul import Consul, ConsulError, KvSnapshot, encode_value
+from ..common.consul import Consul, ConsulError, encode_value
 from ..common.notify import log
 from ..common.runtime import Event, Thread, now, wall_time
 from ..protocol import keys
 from ..protocol.alerts import Notification
 from ..protocol.codec import to_data
+from ..protocol.view import KvView
 from . import outbox, sender
 
 HEARTBEAT = "heartbeat"  # the ID and the channel name of the message that pings the heartbeat URL
@@ -43,20 +44,19 @@ class Dispatcher(Thread):
     def __init__(self, consul: Consul, settings: Mapping[str, Any], program: Sequence[str]) -> None:
         super().__init__(name="dispatcher", daemon=True)
         self._consul, self._settings, self._program = consul.clone(), settings, program
-        self._entries: Sequence[Mapping[str, Any]] = ()
-        self._values = KvSnapshot()
+        self._values = KvView()
         self._unchanged_since: dict[str, tuple[int, float]] = {}  # key -> (ModifyIndex, when it was first seen)
         self._updated_at, self._connected_since = float("-inf"), 0.0
         self._backlog: set[tuple[str, int]] = set()  # (key, ModifyIndex) of the messages at `_connected_since`
         self._outcomes: dict[str, Notification] = {}  # results of attempts that are not yet written to Consul
         self._updated = Event()
 
-    def update(self, entries: Sequence[Mapping[str, Any]]) -> None:
-        """Pass the outbox's current KV entries to the thread, without blocking."""
+    def update(self, values: KvView) -> None:
+        """Pass a current view of the outbox to the thread, without blocking."""
         if now() - self._updated_at > MAX_OUTBOX_AGE:  # during an outage, other hosts could not record their attempts
             self._connected_since = now()
-            self._backlog = {(str(entry["Key"]), int(entry["ModifyIndex"])) for entry in entries}
-        self._updated_at, self._entries = now(), entries
+            self._backlog = {(key, values.index(key)) for key in values.keys_of(keys.ALERT_OUTBOX).values()}
+        self._updated_at, self._values = now(), values
         self._updated.set()
 
     def run(self) -> None:
@@ -67,13 +67,13 @@ class Dispatcher(Thread):
 
     def tick(self) -> None:
         """Send at most one message from the last `update`, if it is this host's turn."""
-        entries, at = self._entries, now()
-        indexes = {str(e["Key"]): int(e["ModifyIndex"]) for e in entries}
+        values, at = self._values, now()
+        queued = values.keys_of(keys.ALERT_OUTBOX).values()
+        indexes: dict[str, int] = {key: values.index(key) for key in queued}
         self._unchanged_since = {
             k: s if (s := self._unchanged_since.get(k, (0, at)))[0] == i else (i, at) for k, i in indexes.items()
         }
-        self._values = KvSnapshot(entries, self._values)
-        messages = self._values.below(Notification, "")
+        messages = {key: message for key in queued if (message := values.get(key))}
         pending = [
             (key, indexes[key], message) for key, message in messages.items() if outbox.is_pending(message, wall_time())
         ]

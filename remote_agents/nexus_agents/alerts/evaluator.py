@@ -12,12 +12,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..common.consul import Consul, ConsulError, KvSnapshot, encode_value, set_operation
+from ..common.consul import Consul, ConsulError, encode_value, read_key, read_prefix, set_operation
 from ..common.runtime import now, wall_time
 from ..protocol import keys
 from ..protocol.alerts import AlertState, Condition, Notification, NotificationState
 from ..protocol.codec import to_data
-from ..protocol.leadership import Event, EventKind, PrimaryLock
+from ..protocol.leadership import EventKind, PrimaryLock
+from ..protocol.view import KvView
 from . import outbox
 from .backup_rules import backup_conditions
 from .certificates import ServedCertificates
@@ -83,8 +84,8 @@ class Evaluator:
         self._election = EvaluatorElection(self._host, managers, now())
         self._no_primary_since: float | None = None  # Unix time
         self._written_at = self._heartbeat_at = float("-inf")
-        self._values = KvSnapshot()
-        self._state = KvSnapshot()
+        self._values = KvView()
+        self._state = KvView()
 
     def tick(self, messages: Mapping[str, Notification], certificates: ServedCertificates) -> None:
         """Evaluate the rules once if this manager is elected.
@@ -95,13 +96,13 @@ class Evaluator:
         Raises:
             ConsulError: A request failed.
         """
-        holder = KvSnapshot(self._consul.get(f"/v1/kv/{keys.PRIMARY_LOCK}")[1] or ()).primary()
+        holder = read_key(self._consul, keys.PRIMARY_LOCK).primary()
         if holder:
             self._no_primary_since = None
         elif self._no_primary_since is None:
             self._no_primary_since = wall_time()
-        self._state = KvSnapshot(self._consul.get(f"/v1/kv/{keys.ALERT_STATE}")[1] or (), self._state)
-        state = self._state.get(AlertState, keys.ALERT_STATE)
+        self._state = read_key(self._consul, keys.ALERT_STATE, previous=self._state)
+        state = self._state.get(keys.ALERT_STATE)
         self._election.observe(state.evaluator if state else None, self._state.index(keys.ALERT_STATE), now())
         if self._election.is_elected(holder.host if holder else None, now()):
             cluster = read_cluster_state(self._consul, certificates, self._values)
@@ -109,7 +110,7 @@ class Evaluator:
             self._evaluate(cluster, messages)
 
     def _evaluate(self, cluster: AlertInputs, messages: Mapping[str, Notification]) -> None:
-        at, state = wall_time(), cluster.values.get(AlertState, keys.ALERT_STATE) or AlertState()
+        at, state = wall_time(), cluster.values.get(keys.ALERT_STATE) or AlertState()
         sent = state.sent_at
         previous = {name: incident for name, incident in state.incidents.items() if self._is_configured(incident.condition)}
         cluster = self._with_reaped_hosts(cluster, previous, state.members)
@@ -119,9 +120,7 @@ class Evaluator:
             update_incidents(previous, conditions, lambda c: _is_unobservable(c, cluster), at), is_muted, at
         )
         stale_keys = [
-            keys.host_facts_key(host)
-            for host in cluster.values.names(keys.HOST_FACTS)
-            if host not in self._settings["hosts"]
+            key for host, key in cluster.values.keys_of(keys.HOST_FACTS).items() if host not in self._settings["hosts"]
         ]
         operations = [{"Verb": "delete", "Key": key} for key in (*stale_keys, *outbox.expired_keys(messages, at))[:20]]
         if due := due_notification(incidents, is_muted, sent, self._settings["repeat"], at):
@@ -196,8 +195,7 @@ class Evaluator:
     def _failover(self, cluster: AlertInputs, previous: PrimaryLock | None) -> Iterable[Condition]:
         if not (previous and cluster.primary) or previous == cluster.primary:
             return ()
-        prefix = keys.events_prefix(previous.epoch)
-        events = KvSnapshot(self._consul.get(f"/v1/kv/{prefix}?recurse")[1] or ()).below(Event, prefix)
+        events = read_prefix(self._consul, keys.events_prefix(previous.epoch)).all(keys.EVENTS)
         return failover_conditions(
             previous, cluster.primary, any(event.kind is EventKind.RESIGNED for event in events.values())
         )

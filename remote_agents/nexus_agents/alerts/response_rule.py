@@ -7,17 +7,16 @@ from collections.abc import Iterator
 from ..protocol import keys
 from ..protocol.alerts import Condition
 from ..protocol.host_health import Rules
-from ..protocol.network import DesiredHosts
-from ..protocol.responses import RecentResponses, failing_services
+from ..protocol.responses import failing_services
 from .cluster_state import AlertInputs
 
 
 def response_conditions(cluster: AlertInputs, rules: Rules) -> Iterator[Condition]:
     """Yield a condition per failing service. The load balancers count nothing during maintenance."""
-    if "server_errors" not in rules or not (listed := cluster.values.get(DesiredHosts, keys.DESIRED_HOSTS)):
+    if "server_errors" not in rules or not (listed := cluster.values.get(keys.DESIRED_HOSTS)):
         return
     live = {name for name, host in listed.hosts.items() if "loadbalancer" in host.roles and cluster.alive.get(name)}
-    reports = cluster.values.below(RecentResponses, keys.RESPONSES)
+    reports = cluster.values.all(keys.RESPONSES)
     for name, count in sorted(failing_services(reports[host] for host in live & reports.keys()).items()):
         if name in cluster.desired.services and name not in cluster.stopped:
             yield Condition(

@@ -10,16 +10,14 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from ..common.runtime import format_utc
-from ..protocol import keys
+from ..protocol import keys, naming
 from ..protocol.alerts import Condition, HostFacts
-from ..protocol.assignments import ReleaseRecord, ReleaseState
-from ..protocol.dns import DnsStatus
+from ..protocol.assignments import ReleaseState
 from ..protocol.host_health import Rules, is_disk_critical, is_disk_low, is_expiring, is_renewal_overdue, is_snapshot_overdue
-from ..protocol.jobs import JobResult, JobState
+from ..protocol.jobs import JobResult
 from ..protocol.leadership import PrimaryLock
-from ..protocol.network import DesiredHosts
 from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, RemarkKind, WaitReason
-from ..protocol.rollouts import Rollout, RolloutState
+from ..protocol.rollouts import RolloutState
 from ..protocol.service_health import AssignedInstance, Availability, failed_run
 from ..protocol.spec import ServiceSpec
 from ..protocol.timing import format_duration
@@ -136,11 +134,11 @@ def failover_conditions(previous: PrimaryLock, primary: PrimaryLock | None, hand
 
 def dns_conditions(cluster: AlertInputs, rules: Rules) -> Iterator[Condition]:
     """Yield one condition if any public DNS record is not maintained, since a provider's failure affects all of them."""
-    hosts = cluster.values.get(DesiredHosts, keys.DESIRED_HOSTS)
+    hosts = cluster.values.get(keys.DESIRED_HOSTS)
     # The status outlives `dns` in hosts.yml, but the public addresses do not.
     if not ("dns" in rules and cluster.desired.services and hosts and any(h.public_addresses for h in hosts.hosts.values())):
         return
-    status = cluster.values.get(DnsStatus, keys.DNS_STATUS)
+    status = cluster.values.get(keys.DNS_STATUS)
     if not (ownership := cluster.values.ownership()).is_owner:
         reasons = [ownership.describe()]
     elif status is None or (cluster.primary and status.epoch != cluster.primary.epoch):
@@ -175,7 +173,7 @@ def service_conditions(cluster: AlertInputs, rules: Rules, once_ready: Collectio
         yield from _rollout_conditions(cluster, rules["rollout"])
     if "job" in rules:
         yield from _job_conditions(cluster, rules["job"])
-    for name, release in cluster.values.below(ReleaseRecord, keys.RELEASES).items():
+    for name, release in cluster.values.all(keys.RELEASES).items():
         if release.state is ReleaseState.FAILED and "release" in rules and _is_desired(cluster, name, release.revision):
             yield Condition(
                 id=f"release:{name}:{single_line(release.run_id)}",
@@ -275,7 +273,7 @@ def _is_stopped_for_backup(instance: AssignedInstance) -> bool:
 
 
 def _shortage_action(cluster: AlertInputs, name: str, instances: Sequence[AssignedInstance]) -> str:
-    if reason := single_line(cluster.values.mapping(str, keys.BLOCKED_SERVICES).get(name, "")):
+    if reason := single_line(cluster.values.mapping(keys.BLOCKED_SERVICES).get(name, "")):
         return f"{name} {reason}"
     reports = current_reports(cluster.values, cluster.alive)
     if hosts := sorted({i.host for i in instances if not i.host_down} - reports.keys()):
@@ -285,7 +283,7 @@ def _shortage_action(cluster: AlertInputs, name: str, instances: Sequence[Assign
 
 def _rollout_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[Condition]:
     """Yield a condition per service whose desired version has failed."""
-    for name, rollout in cluster.values.below(Rollout, keys.ROLLOUTS).items():
+    for name, rollout in cluster.values.all(keys.ROLLOUTS).items():
         if rollout.has_failed and _is_desired(cluster, name, rollout.revision):
             is_reverted = rollout.state is RolloutState.REVERTED
             cause = single_line(rollout.describe_failure())
@@ -308,7 +306,7 @@ def _job_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[Condi
     """Yield a condition per job that cannot be scheduled, or whose last run failed, timed out, was lost or was missed."""
     problems = {JobResult.FAILED: "failed", JobResult.LOST: "was lost", JobResult.MISSED: "missed a run"}
     stopped = cluster.stopped
-    for name, state in cluster.values.below(JobState, keys.JOBS).items():
+    for name, state in cluster.values.all(keys.JOBS).items():
         if name in stopped:
             continue
         if state.schedule_error:
@@ -348,9 +346,9 @@ def _crash_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[Con
     for host, report in current_reports(cluster.values, cluster.alive).items():
         for name, instance in sorted(report.services.items()):
             if condition := _crash_condition(name, host, instance, min_duration):
-                if (spec := cluster.desired.services.get(keys.service_of(name))) and spec.group:  # it has no rollback
+                if (spec := cluster.desired.services.get(naming.service_of(name))) and spec.group:  # it has no rollback
                     condition = replace(condition, next_command=f"nexus service.logs {spec.name}")
-                yield replace(condition, app=cluster.app_of(keys.service_of(name)))
+                yield replace(condition, app=cluster.app_of(naming.service_of(name)))
 
 
 def _crash_condition(name: str, host: str, report: InstanceReport, min_duration: float) -> Condition | None:
@@ -370,7 +368,7 @@ def _crash_condition(name: str, host: str, report: InstanceReport, min_duration:
         text=f"{name} on {host} {'is in a crash loop' if loop else 'crashed'}: {details}".rstrip(": "),
         resolved_text=f"{name} on {host} has stopped crashing",
         action="the worker restarts it with increasing delays" if paused else "systemd restarts it",
-        next_command=f"nexus service.logs {keys.service_of(name)}; nexus service.rollback {keys.service_of(name)}",
+        next_command=f"nexus service.logs {naming.service_of(name)}; nexus service.rollback {naming.service_of(name)}",
         host=host,
         min_duration=min_duration,
         level=int(loop),
@@ -385,11 +383,7 @@ def host_conditions(cluster: AlertInputs, rules: Rules, previous: Incidents, now
     Args:
         previous: The open incidents, which the disk rule needs for hysteresis.
     """
-    facts = {
-        host: host_facts
-        for host, host_facts in cluster.values.below(HostFacts, keys.HOST_FACTS).items()
-        if cluster.alive.get(host)
-    }
+    facts = {host: host_facts for host, host_facts in cluster.values.all(keys.HOST_FACTS).items() if cluster.alive.get(host)}
     for host, host_facts in sorted(facts.items()):
         yield from _disk_conditions(host, host_facts.disks, rules, previous)
         yield from _agent_conditions(host, host_facts, rules, now)

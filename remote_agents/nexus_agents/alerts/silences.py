@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ..protocol import keys
-from ..protocol.alerts import Condition, Silence
-from ..protocol.hosts import Drain, Pause, is_active
+from ..protocol.alerts import Condition
+from ..protocol.hosts import is_active
 from .cluster_state import AlertInputs
 
 
 def mute_filter(cluster: AlertInputs, managers: frozenset[str], now: float) -> Callable[[Condition], bool]:
     """Return a predicate that tests whether a condition is muted at the Unix time `now`."""
-    silences = [s for s in cluster.values.below(Silence, keys.SILENCES).values() if is_active(s.until, now)]
+    silences = [s for s in cluster.values.all(keys.SILENCES).values() if is_active(s.until, now)]
     in_maintenance = hosts_in_maintenance(cluster, now)
     dead = {host for host in managers if cluster.alive.get(host) is False}
 
@@ -28,7 +28,6 @@ def mute_filter(cluster: AlertInputs, managers: frozenset[str], now: float) -> C
 
 def hosts_in_maintenance(cluster: AlertInputs, now: float) -> set[str]:
     """Return the hosts that are drained or paused, except overdue ones. `keys.ALL_HOSTS` means the whole cluster."""
-    drains = cluster.values.below(Drain, keys.HOST_REQUESTS, f"/{keys.DRAINED}")
-    pauses = cluster.values.below(Pause, keys.HOST_REQUESTS, f"/{keys.PAUSED}")
+    drains, pauses = cluster.values.all_valid(keys.DRAINS), cluster.values.all(keys.PAUSES)  # a corrupt drain mutes nothing
     drained = {host for host, drain in drains.items() if drain.silences_alerts(now)}
     return drained | {host for host, pause in pauses.items() if is_active(pause.until, now)}

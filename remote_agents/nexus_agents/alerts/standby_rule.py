@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ..common.runtime import format_utc
-from ..protocol import keys
 from ..protocol.alerts import Condition
 from ..protocol.host_health import Rules
 from ..protocol.standby import evaluate_standbys
@@ -21,8 +20,7 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
     """Yield a condition for each application whose standby has a problem, or has just taken over."""
     if "standby" not in rules:
         return
-    stored_keys = [keys.STANDBY + name for name in cluster.values.names(keys.STANDBY)]
-    for standby in evaluate_standbys(stored_keys, cluster.values.get, now):
+    for standby in evaluate_standbys(cluster.values, now):
         record = standby.record
         if (takeover := record.takeover) and now - takeover.at < _TAKEOVER_PERIOD:
             period = f"between {format_utc(takeover.equal_at)} and {format_utc(takeover.at)}"

@@ -36,7 +36,7 @@ from ..protocol.backups import (
     WorkerSettings,
     archive_name,
 )
-from ..protocol.codec import ProtocolError, decode, to_data, try_from_data
+from ..protocol.codec import ProtocolError, decode, to_data
 from ..protocol.postgres import SERVER
 from .errors import BackupError
 from .key_client import fetch_credentials
@@ -70,11 +70,11 @@ class Archiver:
     ) -> None:
         self._source, self._settings, self._destination = source, settings, destination
         self._consul, self._token, self._progress, self._cache_dir = consul, token, progress, cache_dir
-        policies = try_from_data(BackupPolicies, consul.read(keys.BACKUP_POLICIES)[1]) or BackupPolicies()
+        policies = consul.read(keys.BACKUP_POLICIES) or BackupPolicies()
         if not (policy := policies.volumes.get(source.volume)) or not policy.continuous:
             raise BackupError(FailureReason.OTHER, f"{source.volume} has no continuous backup")
         self._policy, self._report = policy, ArchiveReport()
-        self._report_key = keys.archive_report_key(settings.host, source.volume, destination)
+        self._report_key = keys.ARCHIVE_REPORTS.of(settings.host, source.volume, destination)
 
     def ship_wal(self, *, skip_if_idle: bool = False) -> ArchiveReport:
         """Upload the WAL that the archive lacks. With `skip_if_idle`, WAL that changes no data can wait for a later run."""
@@ -120,8 +120,7 @@ class Archiver:
         return None
 
     def _status(self, repository: str) -> RepositoryStatus:
-        key = keys.repository_status_key(repository, self._destination)
-        return try_from_data(RepositoryStatus, self._consul.read(key)[1]) or RepositoryStatus()
+        return self._consul.read(keys.REPOSITORY_STATUS.of(repository, self._destination)) or RepositoryStatus()
 
     def _upload_base(self, restic: Restic) -> None:
         label = f"{wall_time():.0f}"
@@ -177,7 +176,7 @@ class Archiver:
 
     def _open(self) -> Restic:
         volume, host = self._source.volume, self._settings.host
-        dumps = try_from_data(BackupReport, self._consul.read(keys.backup_report_key(host, volume))[1]) or BackupReport()
+        dumps = self._consul.read(keys.BACKUP_REPORTS.of(host, volume)) or BackupReport()
         last = dumps.results.get(self._destination)
         if last and last.failure and last.failure.reason is FailureReason.FULL:  # a bucket reports no free space
             raise BackupError(FailureReason.FULL, "any space that becomes free is left to the dumps")
@@ -225,7 +224,7 @@ class Archiver:
         """
         with hold_lock(str(self._source.runtime_dir / f"{self._source.volume}:{self._destination}.wal-lock")):
             with suppress(ConsulError):
-                self._report = try_from_data(ArchiveReport, self._consul.read(self._report_key)[1]) or ArchiveReport()
+                self._report = self._consul.read(self._report_key) or ArchiveReport()
             try:
                 yield
             finally:

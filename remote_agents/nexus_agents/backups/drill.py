@@ -9,18 +9,17 @@ from dataclasses import replace
 from ..common.consul import Consul, ConsulError
 from ..common.manager_client import ManagerError
 from ..common.runtime import now, sleep, wall_time
-from ..protocol import keys
+from ..protocol import keys, naming
 from ..protocol.backup_runs import ExportResult
 from ..protocol.backups import (
     BackupPolicies,
     DatabaseContents,
-    DrillAssignment,
     DrillResult,
     FailureReason,
     SnapshotKind,
     repository_of,
 )
-from ..protocol.codec import decode, to_data, try_from_data
+from ..protocol.codec import decode, to_data
 from ..protocol.postgres import SERVER
 from ..protocol.restores import DrillRequest, StoredBackup
 from ..worker.units.service import RUNTIME_DIR
@@ -109,7 +108,7 @@ def _drill_database(
     try:
         healthy_at = _restore_and_check(workspace, copy, request, progress)
         if export:
-            argv = [DOCKER, "exec", keys.instance_id(copy.name), *postgres.with_current_script((*SERVER, "dump"))]
+            argv = [DOCKER, "exec", naming.instance_id(copy.name), *postgres.with_current_script((*SERVER, "dump"))]
             compress_output(argv, sys.stdout.buffer.write, FailureReason.DUMP_FAILED)
             return healthy_at, None
         progress.step("counting the rows")
@@ -154,10 +153,8 @@ def _run_assigned(volume: str, progress: Progress) -> DrillResult:
     """Run the assigned drill and report it. After an exception, the scheduler tries again until the deadline."""
     settings, token = load_settings()
     consul = Consul(token)
-    assignment = try_from_data(
-        DrillAssignment, consul.read(keys.drill_assignment_key(settings.host, volume), consistent=True)[1]
-    )
-    policies = try_from_data(BackupPolicies, consul.read(keys.BACKUP_POLICIES)[1]) or BackupPolicies()
+    assignment = consul.read(keys.DRILL_ASSIGNMENTS.of(settings.host, volume), consistent=True)
+    policies = consul.read(keys.BACKUP_POLICIES) or BackupPolicies()
     if assignment is None or volume not in policies.volumes:
         raise BackupError(FailureReason.INTERRUPTED, "the drill is no longer assigned to this host")
     try:
@@ -176,7 +173,7 @@ def _run_assigned(volume: str, progress: Progress) -> DrillResult:
     result = replace(run_drill(volume, request, progress, assignment.deadline - wall_time()), id=assignment.id)
     while True:
         try:
-            consul.put(f"/v1/kv/{keys.drill_report_key(settings.host, volume)}", to_data(result))
+            consul.put(f"/v1/kv/{keys.DRILL_REPORTS.of(settings.host, volume)}", to_data(result))
             return result
         except ConsulError:
             if wall_time() > assignment.deadline:

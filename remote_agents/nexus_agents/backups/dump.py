@@ -17,7 +17,7 @@ from typing import IO, Any, cast
 
 from ..common.runtime import Thread
 from ..protocol.backups import FailureReason
-from ..protocol.keys import instance_id
+from ..protocol.naming import instance_id
 from ..worker import systemd
 from ..worker.files.secret_masking import make_masker
 from ..worker.namespaces import instance_environment, make_enter_hook

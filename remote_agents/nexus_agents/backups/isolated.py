@@ -20,7 +20,7 @@ from ..common.probes import CheckResult, Target, probe
 from ..common.runtime import Thread, now, sleep, wall_time
 from ..protocol.applications import short_name
 from ..protocol.backups import FailureReason
-from ..protocol.keys import instance_id
+from ..protocol.naming import instance_id
 from ..protocol.rollouts import HEALTHY_DEADLINE
 from ..protocol.spec import CheckKind, NetworkMode, ServiceSpec, VolumeMount, container_hostname
 from ..worker.files.secret_masking import make_masker

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from ..protocol import keys
+from ..protocol import naming
 from ..protocol.assignments import Assignment
 from ..protocol.backups import FailureReason
 from ..protocol.capacity import drill_request_mb, request_mb
@@ -34,7 +34,7 @@ def read_unused_mb(allocatable_mb: int | None, root: Path = Path("/")) -> int:
     """Return the memory that is unused both on the host and in the services' slice. The page cache counts as unused."""
     unused = _total(root / "proc/meminfo", "MemAvailable:") >> 10
     for hierarchy, names in (("", "anon|shmem"), ("memory", "total_rss|total_shmem")):  # cgroup v2 and v1
-        file = root / "sys/fs/cgroup" / hierarchy / keys.SERVICES_SLICE / "memory.stat"
+        file = root / "sys/fs/cgroup" / hierarchy / naming.SERVICES_SLICE / "memory.stat"
         if allocatable_mb is not None and file.exists():
             return min(unused, allocatable_mb - (_total(file, names) >> 20))
     return unused
@@ -48,7 +48,7 @@ class HostMemory:
     """This host's memory. Actual use is measured, because a service without `memory` can use more than placement counts."""
 
     def __init__(self) -> None:
-        limit = systemctl("show", "--property", "MemoryMax", "--value", keys.SERVICES_SLICE).strip()
+        limit = systemctl("show", "--property", "MemoryMax", "--value", naming.SERVICES_SLICE).strip()
         self._allocatable_mb = int(limit) >> 20 if limit.isdecimal() else None
 
     def require_copy(self, spec: ServiceSpec) -> int:

@@ -14,7 +14,7 @@ from ..common.runtime import now, sleep, wall_time
 from ..protocol import keys
 from ..protocol.backup_runs import BackupRequest
 from ..protocol.backups import BackupPolicies, BackupReport, BackupResult, Failure, FailureReason, WorkerSettings
-from ..protocol.codec import ProtocolError, short_text, to_data, try_from_data
+from ..protocol.codec import ProtocolError, short_text, to_data
 from ..protocol.volumes import VolumePlacement
 from .capture import Capture
 from .errors import BackupError
@@ -44,14 +44,14 @@ class BackupRun:
         self, source: Source, settings: WorkerSettings, *, consul: Consul, token: str, cache_dir: str = CACHE_DIR
     ) -> None:
         self._source, self._settings, self._consul, self._token, self._cache_dir = source, settings, consul, token, cache_dir
-        self._key = keys.backup_report_key(settings.host, source.volume)
-        self._report = try_from_data(BackupReport, consul.read(self._key)[1]) or BackupReport()
+        self._key = keys.BACKUP_REPORTS.of(settings.host, source.volume)
+        self._report = consul.read(self._key) or BackupReport()
         self._results: dict[str, BackupResult] = {}
         self._placement = VolumePlacement()  # as read when the run began
 
     def scheduled(self, progress: Progress) -> BackupReport:
         """Record the failure of a previous run that was killed, and back up to the destinations that are due."""
-        policies = try_from_data(BackupPolicies, self._consul.read(keys.BACKUP_POLICIES)[1]) or BackupPolicies()
+        policies = self._consul.read(keys.BACKUP_POLICIES) or BackupPolicies()
         if (policy := policies.volumes.get(self._source.volume)) is None:
             return BackupReport()
         restore_id = self._read_placement().restore_id
@@ -84,8 +84,7 @@ class BackupRun:
         return BackupReport(results=self._results)
 
     def _read_placement(self) -> VolumePlacement:
-        value = self._consul.read(keys.volume_key(self._source.volume), consistent=True)[1]
-        return try_from_data(VolumePlacement, value) or VolumePlacement()
+        return self._consul.read(keys.VOLUMES.of(self._source.volume), consistent=True) or VolumePlacement()
 
     def _capture(self, request: BackupRequest, progress: Progress) -> Failure:
         """Run the backup, and return the failure of any destination that is left without a result."""

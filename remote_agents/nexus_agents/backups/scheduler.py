@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from ..common.consul import Consul, ConsulError, KvSnapshot
+from ..common.consul import Consul, ConsulError, parse_view
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Thread, now, sleep, wall_time
 from ..protocol import keys
@@ -22,11 +22,10 @@ from ..protocol.backups import (
     BackupPolicy,
     BackupReport,
     BackupResult,
-    DrillAssignment,
-    DrillResult,
     RepositoryStatus,
 )
 from ..protocol.codec import ProtocolError, to_data
+from ..protocol.view import KvView
 from ..protocol.volumes import VolumePlacement
 from ..worker.health.checks import read_passing
 from ..worker.units.service import AGENTS_COMMAND
@@ -62,12 +61,12 @@ class Scheduler:
         self._due_since: dict[str, float] = {}
         self._started_at: dict[tuple[str, str], float] = {}
 
-    def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str]]:
+    def runs_to_start(self, values: KvView, now: float, unix_now: float) -> list[tuple[str, str]]:
         """Return the verb and the volume of each run to start. `now` is in monotonic seconds."""
         if not values.ownership().is_owner:
             return []
         self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
-        policies = (values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()).volumes
+        policies = (values.get(keys.BACKUP_POLICIES) or BackupPolicies()).volumes
         running = {volume for volume in policies if self._source(volume).is_backup_running()}
         due = [v for v, policy in policies.items() if v not in running and self._is_due(values, v, policy, unix_now)]
         # The first poll only notes a due volume, so that the worker can receive its services after a move.
@@ -80,15 +79,15 @@ class Scheduler:
         self._started_at |= dict.fromkeys(runs, now)
         return runs
 
-    def _is_due(self, values: KvSnapshot, volume: str, policy: BackupPolicy, unix_now: float) -> bool:
-        placement = values.get(VolumePlacement, keys.volume_key(volume)) or VolumePlacement()
+    def _is_due(self, values: KvView, volume: str, policy: BackupPolicy, unix_now: float) -> bool:
+        placement = values.get(keys.VOLUMES.of(volume)) or VolumePlacement()
         if not holds_volume(placement, self._host):
             return False
-        report = values.get(BackupReport, keys.backup_report_key(self._host, volume)) or BackupReport()
+        report = values.get(keys.BACKUP_REPORTS.of(self._host, volume)) or BackupReport()
         # The members of a group share one schedule. Otherwise every rolling restart would start dumps, and interrupt them.
         if policy.dump_only:
             for name in policy.destinations:
-                status = values.get(RepositoryStatus, keys.repository_status_key(volume, name)) or RepositoryStatus()
+                status = values.get(keys.REPOSITORY_STATUS.of(volume, name)) or RepositoryStatus()
                 own = report.results.get(name, BackupResult(at=0))
                 if status.newest and status.newest.host != self._host and status.newest.at > own.at:
                     report = with_result(report, name, BackupResult(at=status.newest.at, restore_id=own.restore_id))
@@ -108,10 +107,11 @@ class Scheduler:
             return False
         return source.exists() and instances <= read_passing(source.runtime_dir / "checks.json")
 
-    def _open_drills(self, values: KvSnapshot) -> Iterator[str]:
-        for volume, assignment in values.below(DrillAssignment, keys.drill_assignments_prefix(self._host)).items():
-            result = values.get(DrillResult, keys.drill_report_key(self._host, volume))
-            if result is None or result.id != assignment.id:
+    def _open_drills(self, values: KvView) -> Iterator[str]:
+        for name, assignment in values.all(keys.DRILL_ASSIGNMENTS).items():
+            host, _, volume = name.partition("/")
+            result = values.get(keys.DRILL_REPORTS.of(host, volume))
+            if host == self._host and (result is None or result.id != assignment.id):
                 yield volume
 
 
@@ -124,7 +124,7 @@ class ArchiveScheduler:
         self._seen: dict[tuple[str, str], object] = {}
         self._readers: dict[str, Thread] = {}
 
-    def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str, str]]:
+    def runs_to_start(self, values: KvView, now: float, unix_now: float) -> list[tuple[str, str, str]]:
         """Return the verb, the volume and the destination of each run to start. `now` is in monotonic seconds."""
         self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
         runs = [
@@ -136,36 +136,36 @@ class ArchiveScheduler:
         self._started_at |= dict.fromkeys(runs, now)
         return runs
 
-    def has_backlog(self, values: KvSnapshot) -> bool:
+    def has_backlog(self, values: KvView) -> bool:
         """Return whether any database has written so much that its WAL must be shipped at once."""
         return any(self._has_backlog(volume, report) for volume, _, report in self._archives(values))
 
-    def lost_segments(self, values: KvSnapshot) -> Iterator[tuple[str, LostSegment]]:
+    def lost_segments(self, values: KvView) -> Iterator[tuple[str, LostSegment]]:
         """Yield the Consul key and the message for each archive whose next WAL segment the server has newly deleted."""
         for volume, destination, report in self._archives(values):
-            key, lost = keys.lost_segment_key(self._host, volume, destination), LostSegment(name=report.next_segment)
-            if lost.name and values.get(LostSegment, key) != lost and is_deleted(lost.name, self._segments(volume)):
+            key, lost = keys.LOST_SEGMENTS.of(self._host, volume, destination), LostSegment(name=report.next_segment)
+            if lost.name and values.get(key) != lost and is_deleted(lost.name, self._segments(volume)):
                 yield key, lost
 
-    def _archives(self, values: KvSnapshot) -> Iterator[tuple[str, str, ArchiveReport]]:
+    def _archives(self, values: KvView) -> Iterator[tuple[str, str, ArchiveReport]]:
         """Yield the volume, the destination and the report of each archive that this host writes."""
         if not values.ownership().is_owner:
             return
-        for volume, policy in (values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()).volumes.items():
-            if policy.continuous and holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host):
+        for volume, policy in (values.get(keys.BACKUP_POLICIES) or BackupPolicies()).volumes.items():
+            if policy.continuous and holds_volume(values.get(keys.VOLUMES.of(volume)), self._host):
                 for destination in policy.destinations:
-                    report = values.get(ArchiveReport, keys.archive_report_key(self._host, volume, destination))
+                    report = values.get(keys.ARCHIVE_REPORTS.of(self._host, volume, destination))
                     yield volume, destination, report or ArchiveReport()
 
     def _due_verbs(
-        self, values: KvSnapshot, volume: str, destination: str, report: ArchiveReport, unix_now: float
+        self, values: KvView, volume: str, destination: str, report: ArchiveReport, unix_now: float
     ) -> Iterator[str]:
         is_urgent = self._has_backlog(volume, report)
         # After a restore, a move or a start, the next batch shows whether a new base is needed.
         passing = read_passing(self._source(volume).runtime_dir / "checks.json")
         with suppress(ProtocolError):
             if ready := {(s.instance, s.revision) for s in self._source(volume).instances() if s.instance in passing}:
-                state = ready, values.index(keys.volume_key(volume))
+                state = ready, values.index(keys.VOLUMES.of(volume))
                 if self._seen.get((volume, destination)) != state:
                     self._seen[volume, destination] = state
                     is_urgent, report = True, ArchiveReport()
@@ -193,14 +193,14 @@ class ArchiveScheduler:
 
 def main(settings: Mapping[str, Any], token: str) -> int:
     """Run the agent until it is stopped."""
-    host, consul, values = settings["host"], Consul(token), KvSnapshot()
+    host, consul, values = settings["host"], Consul(token), KvView()
     backups, archives = Scheduler(host), ArchiveScheduler(host)
-    own = keys.backup_reports_prefix(host), keys.drill_assignments_prefix(host)
+    own = keys.BACKUP_REPORTS.prefix(host), keys.DRILL_ASSIGNMENTS.prefix(host)
     prefixes = keys.OWNERSHIP, keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, *own
     notify("READY=1")
     while True:
         try:
-            values = KvSnapshot([e for prefix in prefixes for e in consul.get(f"/v1/kv/{prefix}?recurse")[1] or ()], values)
+            values = parse_view([e for prefix in prefixes for e in consul.get(f"/v1/kv/{prefix}?recurse")[1] or ()], values)
             for scheduler in (archives, backups):
                 for run in scheduler.runs_to_start(values, now(), wall_time()):
                     start_unit(*run)

@@ -9,7 +9,7 @@ import sys
 from ..common.notify import read_token
 from ..protocol.backups import FailureReason, WorkerSettings
 from ..protocol.codec import from_data
-from ..protocol.keys import BACKUPS_SLICE
+from ..protocol.naming import BACKUPS_SLICE
 from .errors import BackupError
 
 SETTINGS_FILE = "/etc/nexus/backup.json"

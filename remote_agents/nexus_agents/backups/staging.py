@@ -26,7 +26,7 @@ from ..protocol.archive import BASE_FILE, WAL_FILE, plan_recovery
 from ..protocol.backup_runs import RunEvent
 from ..protocol.backups import DUMP_FILE, Failure, FailureReason, SnapshotKind, tag_value
 from ..protocol.codec import decode, encode, from_data, try_decode
-from ..protocol.keys import BACKUPS_SLICE
+from ..protocol.naming import BACKUPS_SLICE
 from ..protocol.postgres import SERVER
 from ..protocol.restores import StageRequest, StageResult, StoredBackup
 from ..worker.exec_command import SETTINGS_FILE

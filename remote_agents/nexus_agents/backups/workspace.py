@@ -23,7 +23,7 @@ from pathlib import Path
 from ..common.atomic_files import write_atomically
 from ..common.runtime import SIGKILL, Event, Thread, now, sleep
 from ..protocol.backups import FailureReason
-from ..protocol.keys import instance_id
+from ..protocol.naming import instance_id
 from ..protocol.standby import usable_space
 from ..worker.images.pulls import pull_layers_path, pull_output_path
 from ..worker.systemd import systemctl

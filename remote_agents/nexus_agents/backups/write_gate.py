@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..common.consul import SOCKET, Consul, ConsulError, KvSnapshot
+from ..common.consul import SOCKET, Consul, ConsulError, read_key
 from ..common.notify import read_token
 from ..protocol import keys
 from ..protocol.backups import FailureReason
@@ -33,7 +33,7 @@ def require_ownership() -> None:
         settings = json.loads(path.read_bytes())
         consul = Consul(read_token(settings["token"]), settings.get("consul", SOCKET), _CONSUL_TIMEOUT)
         # A stale read also succeeds during an election.
-        ownership = KvSnapshot(consul.get(f"/v1/kv/{keys.OWNERSHIP}?stale")[1] or ()).ownership()
+        ownership = read_key(consul, keys.OWNERSHIP, stale=True).ownership()
     except (OSError, ValueError, ConsulError) as error:
         raise BackupError(FailureReason.OTHER, f"cannot confirm that this cluster owns the repository: {error}") from error
     if not ownership.is_owner:

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Any
 
 from ..common.atomic_files import write_atomically
-from ..common.consul import SOCKET, Consul, ConsulError, Status
-from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkState, fetch_network_state
+from ..common.consul import SOCKET, Consul, ConsulError, Status, read_key
+from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkReader, NetworkState
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Thread, now
 from ..common.stats import StatsExporter
 from ..common.watch import watch_ticks
 from ..protocol import keys
-from ..protocol.codec import to_data, try_from_data, valid_entries
+from ..protocol.codec import to_data, valid_entries
 from ..protocol.monitoring import BalancerStats, TrafficStats
 from ..protocol.network import database_hosts
 from ..protocol.routes import Route, RouteTable
@@ -114,6 +114,7 @@ class BalancerAgent:
 
     def __init__(self, consul: Consul, publisher: Publisher, last_good: LastGoodInput, host: str) -> None:
         self._consul, self._publisher, self._last_good = consul, publisher, last_good
+        self._network = NetworkReader(consul)
         self._input: BalancerInput | None = None
         self._history: RouteHistory = {}
         self._idle: set[str] = set()
@@ -156,8 +157,8 @@ class BalancerAgent:
 
     def _read_input(self) -> BalancerInput:
         """Return the current input. Raises ConsulError or NoRoutesError."""
-        last, table = self._input, try_from_data(RouteTable, self._consul.read(keys.ROUTES, consistent=True)[1])
-        if (network := fetch_network_state(self._consul)) is None:
+        last, table = self._input, self._consul.read(keys.ROUTES, consistent=True)
+        if (network := self._network.fetch()) is None:
             raise NoRoutesError("the network table is missing or unreadable")
         if last and last.version and network.table.version < last.version:
             # It may contain addresses whose withdrawal this agent has confirmed.
@@ -199,13 +200,13 @@ def _stats_collector(
 ) -> Callable[[], BalancerStats]:
     """Return a function that counts the new requests, and also stores the recent counts in Consul."""
     counter, window = TrafficCounter(settings["access_log"], balancer.routes), ResponseWindow()
-    key = keys.RESPONSES + settings["host"]
+    key = keys.RESPONSES.of(settings["host"])
 
     def collect() -> BalancerStats:
         traffic = valid_entries(TrafficStats, counter.stats())
         recent = to_data(window.update(traffic, balancer.take_serving(), now()))
         with suppress(ConsulError):
-            if consul.read(key)[1] != recent:
+            if read_key(consul, key).data(key) != recent:
                 consul.put(f"/v1/kv/{key}", recent)
         return BalancerStats(traffic=traffic, caddy=caddy_metrics(caddy))
 

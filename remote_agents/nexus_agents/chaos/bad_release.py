@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from ..common.consul import Consul, ConsulError, encode_value
+from ..common.consul import Consul, ConsulError, encode_value, read_key
 from ..protocol import keys
-from ..protocol.codec import ProtocolError, decode, encode, from_data, to_data
+from ..protocol.codec import ProtocolError, decode, encode, to_data
 from ..protocol.spec import CheckKind, DesiredServices, ServiceSpec
 
 FAILING_COMMAND = ("/bin/sh", "-c", "echo this version cannot start: it is a drill >&2; exit 1")
@@ -50,8 +50,9 @@ class _PublishedServices:
 
     def __init__(self, consul: Consul) -> None:
         self._consul = consul
-        self._index, data = consul.read(keys.DESIRED_SERVICES, consistent=True)
-        desired = from_data(DesiredServices, data) if self._index else DesiredServices(services={})
+        values = read_key(consul, keys.DESIRED_SERVICES, consistent=True)
+        self._index = values.index(keys.DESIRED_SERVICES)
+        desired = values.get_strict(keys.DESIRED_SERVICES) or DesiredServices(services={})
         desired.require_complete()  # writing the others back would remove the unreadable services
         self.specs = desired.services
 

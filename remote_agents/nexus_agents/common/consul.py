@@ -20,11 +20,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
-from ..protocol import keys
-from ..protocol.codec import try_from_data, valid_entries
-from ..protocol.leadership import PrimaryLock
 from ..protocol.monitoring import ConsulAccess
-from ..protocol.ownership import ORIGINAL, Ownership
+from ..protocol.rows import Key
+from ..protocol.view import KvEntry, KvView
 from .runtime import Lock, format_utc, now, wall_time
 from .unix_http import UnixConnection
 
@@ -213,10 +211,9 @@ class Consul:
         except (KeyError, TypeError, ValueError) as error:
             raise ConsulError(f"/v1/txn: the response has no results: {str(response)[:80]!r}") from error
 
-    def read(self, key: str, consistent: bool = False) -> tuple[int, Any]:
-        """Return a key's ModifyIndex and decoded JSON, or (0, None) if it is missing. Raises ConsulError."""
-        _, entries = self.get(f"/v1/kv/{key}{'?consistent' if consistent else ''}")
-        return (int(entries[0]["ModifyIndex"]), decode_entry(entries[0])) if entries else (0, None)
+    def read(self, key: Key[T], consistent: bool = False) -> T | None:
+        """Return a key's value, as `KvView.get` does. Raises ConsulError."""
+        return read_key(self, key, consistent=consistent).get(key)
 
     def _request(self, method: str, path: str, timeout: float | None, body: str | None = None) -> _Response:
         """Send a request and record its outcome. Raises ConsulError with code 0 if there is no response."""
@@ -257,72 +254,67 @@ class Consul:
         return connection
 
 
-class KvSnapshot:
-    """KV entries from one read. Each value is decoded on first use, and only once."""
-
-    def __init__(self, entries: Iterable[Mapping[str, Any]] = (), previous: KvSnapshot | None = None) -> None:
-        """`previous` is an earlier snapshot. Values that have not changed since then are not decoded again."""
-        self._entries = {str(entry["Key"]): entry for entry in entries}
-        self._decoded: dict[str, dict[object, Any]] = {}
-        if previous is not None:
-            for key, decoded in previous._decoded.items():
-                if key in self._entries and self._entries[key].get("Value") == previous._entries[key].get("Value"):
-                    self._decoded[key] = decoded
-
-    def __contains__(self, key: str) -> bool:
-        return key in self._entries
-
-    def index(self, key: str) -> int:
-        """Return a key's ModifyIndex, or 0 if it is missing."""
-        return int(self._entries[key]["ModifyIndex"]) if key in self._entries else 0
-
-    def names(self, prefix: str) -> list[str]:
-        """Return the sorted keys below a prefix, without the prefix."""
-        return sorted(key.removeprefix(prefix) for key in self._entries if key.startswith(prefix))
-
-    def get(self, message_type: type[T], key: str) -> T | None:
-        """Return a key's message, or None if it is missing or invalid."""
-        message: T | None = self._decode(try_from_data, message_type, key)
-        return message
-
-    def mapping(self, entry_type: type[T], key: str) -> Mapping[str, T]:
-        """Return the valid entries of a key whose value is a JSON object."""
-        return self._decode(valid_entries, entry_type, key) or {}
-
-    def below(self, message_type: type[T], prefix: str, suffix: str = "") -> dict[str, T]:
-        """Return the valid messages at the keys `prefix + NAME + suffix`, by name and in the order of their keys."""
-        return {
-            name.removesuffix(suffix): message
-            for name in self.names(prefix)
-            if name.endswith(suffix) and (message := self.get(message_type, prefix + name)) is not None
-        }
-
-    def raw_values(self) -> dict[str, bytes]:
-        """Return the undecoded values by key."""
-        return {key: base64.b64decode(entry.get("Value") or "") for key, entry in self._entries.items()}
-
-    def primary(self) -> PrimaryLock | None:
-        """Return the primary's lock if a session holds it."""
-        is_held = self._entries.get(keys.PRIMARY_LOCK, {}).get("Session")
-        return self.get(PrimaryLock, keys.PRIMARY_LOCK) if is_held else None
-
-    def ownership(self) -> Ownership:
-        """Return the cluster's ownership. The read must have included `keys.OWNERSHIP`."""
-        return self.get(Ownership, keys.OWNERSHIP) or ORIGINAL
-
-    def _decode(self, build: Callable[[Any, object], Any], value_type: type, key: str) -> Any:
-        if key not in self._entries:
-            return None
-        decoded = self._decoded.setdefault(key, {})
-        if (build, value_type) not in decoded:
-            decoded[build, value_type] = build(value_type, decode_entry(self._entries[key]))
-        return decoded[build, value_type]
+def kv_path(key: str) -> str:
+    """Return the API path of a key, or of all keys below it if it ends in a slash."""
+    return f"/v1/kv/{key}{'?recurse' if key.endswith('/') else ''}"
 
 
-def read_values(consul: Consul, *prefixes: str, previous: KvSnapshot | None = None) -> KvSnapshot:
-    """Read the prefixes consistently, which fails on the minority side of a partition. Raises ConsulError."""
-    response = consul.put("/v1/txn?consistent", [{"KV": {"Verb": "get-tree", "Key": key}} for key in prefixes])
-    return KvSnapshot((result["KV"] for result in response["Results"] or ()), previous)
+def read_key(
+    consul: Consul, key: str, *, consistent: bool = False, stale: bool = False, previous: KvView | None = None
+) -> KvView:
+    """Read one key. Raises ConsulError.
+
+    Args:
+        consistent: Have a quorum confirm the leader, which fails on the minority side of a partition.
+        stale: Let any server respond, even without a Raft leader.
+        previous: An earlier view, whose decoded values are reused if unchanged.
+    """
+    return parse_view(consul.get(f"/v1/kv/{key}{_consistency('?', consistent, stale)}")[1], previous)
+
+
+def read_prefix(
+    consul: Consul, prefix: str, *, consistent: bool = False, stale: bool = False, previous: KvView | None = None
+) -> KvView:
+    """Read the keys that start with `prefix`. See `read_key`."""
+    return parse_view(consul.get(f"/v1/kv/{prefix}?recurse{_consistency('&', consistent, stale)}")[1], previous)
+
+
+def read_prefixes(
+    consul: Consul, *prefixes: str, consistent: bool = False, stale: bool = False, previous: KvView | None = None
+) -> KvView:
+    """Read up to 64 prefixes in one transaction. See `read_key`."""
+    trees = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in prefixes]
+    response = consul.put(f"/v1/txn{_consistency('?', consistent, stale)}", trees)
+    try:
+        return parse_view([result["KV"] for result in response["Results"] or ()], previous)
+    except (KeyError, TypeError) as error:
+        raise ConsulError(f"/v1/txn: the response has no results: {str(response)[:80]!r}") from error
+
+
+def parse_view(entries: Iterable[Mapping[str, Any]] | None, previous: KvView | None = None) -> KvView:
+    """Return a view of KV entries in the format of Consul's API. Raises ConsulError if they are malformed."""
+    try:
+        return KvView(map(_parse_entry, entries or ()), previous)
+    except (KeyError, TypeError, ValueError, AttributeError) as error:
+        raise ConsulError(f"malformed response ({error!r})") from error
+
+
+def _parse_entry(fields: Mapping[str, Any]) -> KvEntry:
+    try:
+        value = base64.b64decode(fields.get("Value") or "")
+    except (TypeError, ValueError):
+        value = b""  # corrupt, like any other value that is not JSON
+    return KvEntry(
+        key=str(fields["Key"]),
+        value=value,
+        index=int(fields.get("ModifyIndex", 0)),
+        create_index=int(fields.get("CreateIndex", 0)),
+        session=str(fields.get("Session") or ""),
+    )
+
+
+def _consistency(separator: str, consistent: bool, stale: bool) -> str:
+    return f"{separator}consistent" if consistent else f"{separator}stale" if stale else ""
 
 
 def _response_error(path: str, response: _Response) -> ConsulError:
@@ -345,14 +337,6 @@ def _parse_json(response: _Response) -> Any:
         return json.loads(response.body) if response.body.strip() else None
     except (ValueError, RecursionError) as error:
         raise ConsulError(f"the response is not valid JSON: {response.body[:80]!r}") from error
-
-
-def decode_entry(entry: Mapping[str, Any]) -> Any:
-    """Return the JSON value of a KV entry, or None if it is empty or not valid JSON."""
-    try:
-        return json.loads(base64.b64decode(entry.get("Value") or ""))
-    except (ValueError, RecursionError):
-        return None
 
 
 def encode_value(value: object) -> str:

@@ -15,8 +15,8 @@ from http.server import BaseHTTPRequestHandler
 from typing import Any
 
 from ..protocol import keys
-from ..protocol.network import DesiredHosts
-from .consul import Consul, ConsulError, KvSnapshot, read_values
+from ..protocol.view import KvView
+from .consul import Consul, ConsulError, read_prefixes
 from .manager_client import ManagerError, RequestRefused
 from .notify import log
 from .tcp_server import LimitedServer
@@ -42,9 +42,9 @@ class ManagerServer(LimitedServer, ABC):
             ManagerError, ConsulError: This manager cannot provide it.
         """
 
-    def read(self, *prefixes: str) -> KvSnapshot:
+    def read(self, *prefixes: str) -> KvView:
         """Read the prefixes consistently. Thread-safe. Raises ConsulError."""
-        return read_values(self._consul.clone(), *prefixes)
+        return read_prefixes(self._consul.clone(), *prefixes, consistent=True)
 
     def answer(self, token: str, address: str, name: str) -> tuple[HTTPStatus, bytes]:
         """Return the status and the body of the response to a request from `address`."""
@@ -66,7 +66,7 @@ class ManagerServer(LimitedServer, ABC):
         return HTTPStatus.OK, body
 
     def _check_address(self, host: str, address: str) -> None:
-        desired = self.read(keys.DESIRED_HOSTS).get(DesiredHosts, keys.DESIRED_HOSTS)
+        desired = self.read(keys.DESIRED_HOSTS).get(keys.DESIRED_HOSTS)
         entry = desired.hosts.get(host) if desired else None
         if entry is None or entry.address != address:
             raise RequestRefused(f"{address} is not the mesh address of {host}")

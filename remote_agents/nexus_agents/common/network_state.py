@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 
 from ..protocol import keys
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.network import Endpoint, EndpointState, HostHealth, NetworkTable, TableVersion, endpoint_states
-from .consul import Consul, ConsulError, decode_entry
+from ..protocol.view import KvView
+from .consul import Consul, ConsulError, kv_path, read_prefix
 
-_ENTRIES, _CHECKS = f"/v1/kv/{keys.NETWORK}?recurse", "/v1/health/state/any"
-WATCHED_PATHS = (_ENTRIES, _CHECKS)  # call `fetch_network_state` when one of them changes
+_CHECKS = "/v1/health/state/any"
+WATCHED_PATHS = (kv_path(keys.NETWORK), _CHECKS)  # call `NetworkReader.fetch` when one of them changes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,42 +29,37 @@ class NetworkState:
         return endpoint_states(entry, self.health, self.live_hosts, self.table.offline_hosts) if entry else []
 
 
-def fetch_network_state(consul: Consul) -> NetworkState | None:
-    """Return the current state, or None if there is no readable table.
+class NetworkReader:
+    """Reads the network state. Each change of one key fetches all of them, so it decodes only the changed values."""
 
-    The reads are consistent, because a server that has just started may answer a stale query with an empty list.
+    def __init__(self, consul: Consul) -> None:
+        self._consul, self._values = consul, KvView()
 
-    Raises:
-        ConsulError: A request failed or its response was malformed.
-    """
-    entries, checks = consul.get(f"{_ENTRIES}&consistent")[1], consul.get(f"{_CHECKS}?consistent")[1]
-    try:
-        values = {entry["Key"]: str(entry.get("Value") or "") for entry in entries or ()}
-        live = sorted(str(c["Node"]) for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing")
-    except (KeyError, TypeError, AttributeError) as error:
-        raise ConsulError(f"malformed response ({error!r})") from error
-    if (table := _decode_table(values.get(keys.NETWORK_TABLE))) is None:
-        return None
-    health = {host: found for host in table.hosts if (found := _decode_health(values.get(keys.health_key(host))))}
-    return NetworkState(table=table, health=health, live_hosts=tuple(live))
+    def fetch(self) -> NetworkState | None:
+        """Return the current state, or None if there is no readable table.
 
+        The reads are consistent, because a server that has just started may answer a stale query with an empty list.
 
-# Each change of one key fetches all of them, and decoding is most of the cost.
-@lru_cache(maxsize=1)
-def _decode_table(value: str | None) -> NetworkTable | None:
-    return try_from_data(NetworkTable, decode_entry({"Value": value}))
-
-
-@lru_cache(maxsize=64)
-def _decode_health(value: str | None) -> HostHealth | None:
-    return try_from_data(HostHealth, decode_entry({"Value": value}))
+        Raises:
+            ConsulError: A request failed or its response was malformed.
+        """
+        values = self._values = read_prefix(self._consul, keys.NETWORK, consistent=True, previous=self._values)
+        checks = self._consul.get(f"{_CHECKS}?consistent")[1]
+        try:
+            live = sorted(str(c["Node"]) for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing")
+        except (KeyError, TypeError, AttributeError) as error:
+            raise ConsulError(f"malformed response ({error!r})") from error
+        if (table := values.get(keys.NETWORK_TABLE)) is None:
+            return None
+        health = {host: found for host in table.hosts if (found := values.get(keys.INSTANCE_HEALTH.of(host)))}
+        return NetworkState(table=table, health=health, live_hosts=tuple(live))
 
 
 class Confirmation:
     """An agent's statement that it uses no address from before a table version, so that the primary can reassign them."""
 
     def __init__(self, consul: Consul, host: str, agent: str) -> None:
-        self._consul, self._path = consul, f"/v1/kv/{keys.confirmation_key(host, agent)}"
+        self._consul, self._path = consul, f"/v1/kv/{keys.CONFIRMATIONS.of(host, agent)}"
         self._written: TableVersion | None = None
 
     def confirm(self, version: TableVersion) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from .consul import Consul, ConsulError
+from ..protocol.view import KvView
+from .consul import Consul, ConsulError, kv_path, parse_view
 from .runtime import Event, Thread
 
 BLOCKING_WAIT = 5  # seconds; short, because a query to a dead server hides a free lock until the query times out
@@ -53,6 +54,13 @@ class Watch(Thread):
             index = new_index if new_index >= index else 0
             if index == 0:
                 pause.wait(RETRY_DELAY)
+
+
+class KeyWatch(Watch):
+    """A `Watch` that passes a view of a key, or of all keys below it if it ends in a slash."""
+
+    def __init__(self, consul: Consul, key: str, on_change: Callable[[KvView], None], stale: bool = True) -> None:
+        super().__init__(consul, kv_path(key), lambda entries: on_change(parse_view(entries)), stale)
 
 
 def watch_ticks(consul: Consul, paths: Iterable[str], interval: float) -> Iterator[bool]:

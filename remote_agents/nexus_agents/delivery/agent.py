@@ -12,15 +12,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from ..common.consul import Consul, ConsulError, decode_entry
+from ..common.consul import Consul, ConsulError
 from ..common.manager_client import ManagerError
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Event, Lock, Thread, now, sleep
-from ..common.watch import Watch
+from ..common.watch import KeyWatch
 from ..protocol import keys
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.delivery import Artifact, ArtifactKind, Cause, DeliveryReport, HostNeeds, Missing, NeededArtifact
 from ..protocol.peers import Fetch, FetchError, FetchState, Grant, Origin
+from ..protocol.view import KvView
 from . import files, grants, store
 
 # All in seconds.
@@ -154,7 +155,7 @@ class DeliveryAgent:
 
     def run(self) -> None:
         """Run until the process is terminated. An interrupted fetch installs nothing."""
-        Watch(self._consul, f"/v1/kv/{keys.delivery_needs_key(self._host)}", self._on_needs, stale=False).start()
+        KeyWatch(self._consul, keys.DELIVERY_NEEDS.of(self._host), self._on_needs, stale=False).start()
         Thread(target=self._fetch_forever, name="fetcher", daemon=True).start()
         notify("READY=1")
         while True:
@@ -165,8 +166,8 @@ class DeliveryAgent:
                 self._report(needs)
             self._changed.wait(POLL_INTERVAL)
 
-    def _on_needs(self, entries: Any) -> None:
-        self._needs = try_from_data(HostNeeds, decode_entry(entries[0]) if entries else None) or HostNeeds()
+    def _on_needs(self, values: KvView) -> None:
+        self._needs = values.get(keys.DELIVERY_NEEDS.of(self._host)) or HostNeeds()
         self._changed.set()
 
     def _fetch_forever(self) -> None:
@@ -191,7 +192,7 @@ class DeliveryAgent:
         report = self._inventory.scan(needs, now(), is_full=is_full)
         if report != self._reported:
             try:
-                self._consul.put(f"/v1/kv/{keys.delivery_report_key(self._host)}", to_data(report))
+                self._consul.put(f"/v1/kv/{keys.DELIVERY_REPORTS.of(self._host)}", to_data(report))
                 self._reported = report
             except ConsulError:  # the unit's status shows it
                 self._reported = None

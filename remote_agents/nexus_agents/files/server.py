@@ -14,24 +14,23 @@ from ..common.consul import Consul
 from ..common.manager_client import ManagerError, RequestRefused
 from ..common.manager_server import ManagerServer
 from ..protocol import keys
-from ..protocol.codec import try_decode
 from ..protocol.delivery import CATALOG_INPUTS, Artifact, ArtifactKind, list_needs, parse_catalog
-from ..protocol.network import DesiredHosts
 from ..protocol.service_files import FILE_SERVICE_PATH, file_digest
 from ..protocol.stored_files import chunk_prefix, decrypt_file
+from ..protocol.view import KvView
 
 _LISTENER_DESCRIPTOR = 3  # SD_LISTEN_FDS_START
 _CONSUL_TIMEOUT = 10.0  # seconds; includes a Raft election
 
 
-def granted_file(values: Mapping[str, bytes], host: str, path: str) -> Artifact:
+def granted_file(values: KvView, host: str, path: str) -> Artifact:
     """Return the file at `path` if the host needs it, given the values of DESIRED_HOSTS and CATALOG_INPUTS.
 
     Raises:
         RequestRefused: It does not. The message does not reveal whether the file exists.
         ManagerError: The values are unreadable.
     """
-    catalog, desired = parse_catalog(values), try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS))
+    catalog, desired = parse_catalog(values), values.get(keys.DESIRED_HOSTS)
     if catalog is None or desired is None:
         raise ManagerError("the published services are unreadable; run inv deploy --hosts all")
     for need in list_needs(catalog, {name: entry for name, entry in desired.hosts.items() if name == host}):
@@ -66,8 +65,8 @@ class FileServer(ManagerServer):
 
     def provide(self, host: str, name: str) -> bytes:
         """Return the content of the file with the path `name`."""
-        file = granted_file(self.read(keys.DESIRED_HOSTS, *CATALOG_INPUTS).raw_values(), host, name)
-        content = decrypt_file(name, self.read(chunk_prefix(name)).below(str, ""), self._key)
+        file = granted_file(self.read(keys.DESIRED_HOSTS, *CATALOG_INPUTS), host, name)
+        content = decrypt_file(name, self.read(chunk_prefix(name)), self._key)
         # All files have the same key, so a value that was copied from another file would decrypt too.
         if content is None or file_digest(content) != file.build:
             raise ManagerError(f"not stored in the cluster; deploy the application {file.app} again")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from ..protocol.applications import DEFAULT_APP
-from ..protocol.keys import service_of, slot_of
 from ..protocol.monitoring import AgentStats, BalancerStats, InstanceStats, OrchestratorStats, TrafficStats, WorkerStats
+from ..protocol.naming import service_of, slot_of
 from .openmetrics import Sample
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ..common.consul import Consul, KvSnapshot
+from ..common.consul import Consul, read_prefixes
 from ..common.runtime import wall_time
 from ..protocol import keys
 from ..protocol.backup_health import BackupHealth, evaluate_backups
@@ -13,9 +13,8 @@ from .openmetrics import Sample
 
 def read_backup_samples(consul: Consul) -> list[Sample]:
     """Return the samples for the local server's state, which needs no quorum. Raises ConsulError."""
-    trees = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in (*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES)]
-    response = consul.put("/v1/txn?stale", trees) or {}
-    health = evaluate_backups(KvSnapshot(result["KV"] for result in response.get("Results") or ()).get, wall_time())
+    values = read_prefixes(consul, *keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES, stale=True)
+    health = evaluate_backups(values, wall_time())
     return list(_samples(health)) if health else []
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 
 from ..common.consul import Consul, ConsulError
 from ..common.runtime import now, wall_time
-from ..protocol.codec import to_data, try_from_data
-from ..protocol.keys import metrics_key
+from ..protocol.codec import to_data
+from ..protocol.keys import METRICS
 from ..protocol.monitoring import MetricsHistory
 from .history import STEP, Totals, append_point, make_point, sum_samples
 from .openmetrics import Sample
@@ -19,7 +19,7 @@ class HistoryRecorder:
     """The recorder of one host's history. Call `tick` every few seconds. Failed writes are retried."""
 
     def __init__(self, consul: Consul, host: str, read: Callable[[], Iterable[Sample]]) -> None:
-        self._consul, self._key, self._read = consul, metrics_key(host), read
+        self._consul, self._key, self._read = consul, METRICS.of(host), read
         self._before: tuple[float, Totals] | None = None
         self._history: MetricsHistory | None = None
         self._is_loaded, self._is_written = False, True  # whether the stored history has been read, and is up to date
@@ -33,7 +33,7 @@ class HistoryRecorder:
             return
         try:
             if not self._is_loaded:
-                self._history = try_from_data(MetricsHistory, self._consul.read(self._key)[1])
+                self._history = self._consul.read(self._key)
                 self._is_loaded = True
             else:
                 self._consul.put(f"/v1/kv/{self._key}", to_data(self._history))

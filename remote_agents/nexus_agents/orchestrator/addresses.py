@@ -30,12 +30,12 @@ class AddressPool:
     """The addresses that are available according to one ledger. Callers pass the ones that they have `taken` since."""
 
     def __init__(self, ledger: AddressLedger, hosts: DesiredHosts, confirmations: Mapping[str, TableVersion]) -> None:
-        """`confirmations` is keyed by `keys.confirmation_key`."""
+        """`confirmations` is keyed by `keys.CONFIRMATIONS`."""
         self._ledger, self._hosts = ledger, hosts
         # A version that was never written proves nothing.
         valid = {key: version for key, version in confirmations.items() if version <= ledger.version}
         self._confirmed = {
-            name: min(valid.get(keys.confirmation_key(name, agent), TableVersion()) for agent in agents)
+            name: min(valid.get(keys.CONFIRMATIONS.of(name, agent), TableVersion()) for agent in agents)
             for name, host in hosts.hosts.items()
             if (agents := host.confirming_agents)
         }

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from ..common.consul import set_operation
-from ..protocol import keys
+from ..protocol import keys, naming
 from ..protocol.assignments import Assignment
 from ..protocol.codec import to_data
 from ..protocol.leadership import Event, EventKind
@@ -24,7 +24,7 @@ def assignment_operation(host: str, epoch: int, services: Specs, unreadable: Unr
     """Return the write of a host's assignment. Its `unreadable` specs are copied, or the worker would stop them."""
     value = to_data(Assignment(epoch=epoch, services=services))
     value["services"] = {**(unreadable or {}).get(host, {}), **value["services"]}
-    return set_operation(keys.assignment_key(host), value)
+    return set_operation(keys.ASSIGNMENTS.of(host), value)
 
 
 def value_bytes(operations: Sequence[Mapping[str, Any]]) -> int:
@@ -55,7 +55,7 @@ def refresh_assignments(
     """
     updated, operations, size = dict(assignments), list[dict[str, Any]](), 0
     for host, services in sorted(assignments.items()):
-        newest = {name: _newest_spec(spec, specs.get(keys.service_of(name))) for name, spec in services.items()}
+        newest = {name: _newest_spec(spec, specs.get(naming.service_of(name))) for name, spec in services.items()}
         if newest == services:
             continue
         operation = assignment_operation(host, epoch, newest, unreadable)

@@ -10,8 +10,7 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ..protocol import keys
-from ..protocol.codec import valid_entries
+from ..protocol import naming
 from ..protocol.reports import InstanceState
 from .assignments import Specs
 from .placement.model import InstanceReports, Worker
@@ -95,9 +94,9 @@ class Autoscaler:
     def __init__(self) -> None:
         self._scales: dict[str, ScaleState] = {}
 
-    def load(self, stored: object) -> None:
+    def load(self, stored: Mapping[str, int]) -> None:
         """Restore the counts from the value of `keys.REPLICA_COUNTS`, and reset all timers."""
-        self._scales = {name: ScaleState(count) for name, count in valid_entries(int, stored).items()}
+        self._scales = {name: ScaleState(count) for name, count in stored.items()}
 
     def dump(self) -> dict[str, int]:
         """Return the value for `keys.REPLICA_COUNTS`."""
@@ -135,5 +134,5 @@ def live_reports(
 
 def measured_cpus(name: str, reports: InstanceReports) -> list[float]:
     """Return the CPU usage of a service's running instances, in percent of one core."""
-    instances = [report for on_host in reports.values() for n, report in on_host.items() if keys.service_of(n) == name]
+    instances = [report for on_host in reports.values() for n, report in on_host.items() if naming.service_of(n) == name]
     return [i.cpu for i in instances if i.state is InstanceState.RUNNING and i.cpu is not None]

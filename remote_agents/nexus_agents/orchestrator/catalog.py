@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from ..common.consul import Consul, ConsulError
 from ..common.notify import log
 from ..common.runtime import Thread, now, sleep
-from ..protocol import keys
+from ..protocol import naming
 from ..protocol.network import NetworkTable
 from ..protocol.reports import InstanceState
 from .network_table import is_reported
@@ -73,8 +73,8 @@ class CatalogMirror(Thread):
 
 
 def sync_catalog(consul: Consul, entries: Mapping[str, CatalogEntry]) -> None:
-    """Write the differences between `entries` and the services of `keys.CATALOG_NODE`. Raises ConsulError."""
-    stored, node = _read_catalog(consul), keys.CATALOG_NODE
+    """Write the differences between `entries` and the services of `naming.CATALOG_NODE`. Raises ConsulError."""
+    stored, node = _read_catalog(consul), naming.CATALOG_NODE
     if entries and not stored:
         # Consul requires an address for the node, but each service has its own.
         consul.put("/v1/catalog/register", {"Node": node, "Address": "127.0.0.1", "NodeMeta": {"external-node": "true"}})
@@ -103,7 +103,7 @@ def sync_catalog(consul: Consul, entries: Mapping[str, CatalogEntry]) -> None:
 
 
 def _read_catalog(consul: Consul) -> dict[str, CatalogEntry]:
-    node, checks = (consul.get(f"/v1/{api}/node/{keys.CATALOG_NODE}")[1] for api in ("catalog", "health"))
+    node, checks = (consul.get(f"/v1/{api}/node/{naming.CATALOG_NODE}")[1] for api in ("catalog", "health"))
     try:
         failing = {check["ServiceID"] for check in checks or () if check["Status"] != "passing"}
         services = (node["Services"] if node else None) or {}

@@ -14,23 +14,24 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
 from typing import Any, TypeVar
 
-from ..common.consul import Consul, KvSnapshot, decode_entry
+from ..common.consul import Consul, kv_path, parse_view, read_key, read_prefix
 from ..common.runtime import Event
 from ..common.watch import Watch
-from ..protocol import keys
+from ..protocol import keys, naming
 from ..protocol.applications import environment_names
 from ..protocol.assignments import AssignmentVersion
-from ..protocol.codec import MAX_TEXT, try_from_data
+from ..protocol.codec import MAX_TEXT
 from ..protocol.hosts import Drain
 from ..protocol.leadership import Heartbeat
 from ..protocol.network import ClusterHost, DesiredHosts, TableVersion
 from ..protocol.reports import InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import DesiredServices
 from ..protocol.standby import StandbyRecord
+from ..protocol.view import KvView
 from .admission import MAX_INSTANCES
 from .election.promotion import PromotionRequest, parse_request
 from .jobs import JobState, read_jobs
-from .maintenance import active_pauses, read_drains, read_pauses
+from .maintenance import active_pauses
 from .placement.model import Instance, InstanceReports, VolumePlacement, Worker
 from .release_commands import IndexedRelease, ReleaseReports, read_releases
 from .restarts import StoredRequests, read_restart_requests
@@ -47,29 +48,27 @@ FLAP_COOLDOWN = 300.0  # seconds after its last death until a worker is no longe
 MAX_TRACKED_DEATHS = FLAP_THRESHOLD + 1
 DEAD_AFTER = 6.0  # seconds for which Consul must report a worker as failed, so that an agent restart moves nothing
 MAX_REPORTED_PATHS = 20  # anonymous volumes per instance
-# Name -> (path, whether a stale read is acceptable).
-_WATCHES = {
-    "lock": (f"/v1/kv/{keys.PRIMARY_LOCK}", True),
-    "promotion": (f"/v1/kv/{keys.PROMOTION}", True),
-    "heartbeat": (f"/v1/kv/{keys.HEARTBEAT}", True),
-    "applications": (f"/v1/kv/{keys.APPLICATIONS}?recurse", False),
-    "desired": (f"/v1/kv/{keys.DESIRED}?recurse", False),
-    "volumes": (f"/v1/kv/{keys.VOLUMES}?recurse", False),
-    "standby": (f"/v1/kv/{keys.STANDBY}?recurse", False),
-    "releases": (f"/v1/kv/{keys.RELEASES}?recurse", False),
-    "restarts": (f"/v1/kv/{keys.RESTART_REQUESTS}?recurse", False),
-    "rollouts": (f"/v1/kv/{keys.ROLLOUTS}?recurse", False),
-    "jobs": (f"/v1/kv/{keys.JOBS}?recurse", False),
-    "hosts": (f"/v1/kv/{keys.HOST_REQUESTS}?recurse", False),
-    "reports": (f"/v1/kv/{keys.REPORTS}?recurse", False),
-    "inventory": (f"/v1/kv/{keys.DESIRED_HOSTS}", False),
-    "confirmations": (f"/v1/kv/{keys.CONFIRMATIONS}?recurse", False),
-    "health": ("/v1/health/state/any", False),
-}
-# The KV prefixes that `refresh_consistent` reads.
-REFRESHED_PREFIXES = tuple(
-    path.removeprefix("/v1/kv/").partition("?")[0] for path, stale in _WATCHES.values() if "/kv/" in path and not stale
+_ELECTION_INPUTS: tuple[str, ...] = (
+    keys.PRIMARY_LOCK,
+    keys.PROMOTION,
+    keys.HEARTBEAT,
+)  # only these watches accept a stale read
+# With the health checks, these are what `refresh_consistent` reads.
+PLACEMENT_INPUTS: tuple[str, ...] = (
+    keys.APPLICATIONS,
+    keys.DESIRED,
+    keys.VOLUMES,
+    keys.STANDBY,
+    keys.RELEASES,
+    keys.RESTART_REQUESTS,
+    keys.ROLLOUTS,
+    keys.JOBS,
+    keys.HOST_REQUESTS,
+    keys.REPORTS,
+    keys.DESIRED_HOSTS,
+    keys.CONFIRMATIONS,
 )
+_CHECKS = "/v1/health/state/any"
 
 
 class ClusterView:
@@ -80,17 +79,25 @@ class ClusterView:
     def __init__(self, consul: Consul) -> None:
         self.changed = Event()
         self._consul = consul
-        self._values: dict[str, Any] = {}
-        self._decoded: dict[object, tuple[Any, Any]] = {}  # reader -> its last input and result
-        self._reports: dict[str, tuple[str | None, WorkerReport]] = {}  # host -> stored value and its report
-        self._watches = tuple(
-            Watch(consul, path, partial(self._update, name), stale) for name, (path, stale) in _WATCHES.items()
+        self._views: dict[str, KvView] = {}  # by watched key or prefix, once its watch has responded
+        self._checks: list[Mapping[str, Any]] | None = None
+        self._derived: dict[object, tuple[KvView, Any]] = {}  # reader -> its last input and result
+        self._watches = (
+            *(
+                Watch(consul, kv_path(key), partial(self._on_entries, key), key in _ELECTION_INPUTS)
+                for key in (*_ELECTION_INPUTS, *PLACEMENT_INPUTS)
+            ),
+            Watch(consul, _CHECKS, self._on_checks, False),
         )
         for watch in self._watches:
             watch.start()
 
-    def _update(self, name: str, value: Any) -> None:
-        self._values[name] = value
+    def _on_entries(self, key: str, entries: Any) -> None:
+        self._views[key] = parse_view(entries, self._view(key))
+        self.changed.set()
+
+    def _on_checks(self, checks: Any) -> None:
+        self._checks = checks or []
         self.changed.set()
 
     def refresh_consistent(self) -> None:
@@ -98,28 +105,28 @@ class ClusterView:
 
         A new primary needs this, because its watches may be stale while they wait for a Raft leader that is gone.
         """
-        for name, (path, stale) in _WATCHES.items():
-            if not stale:
-                self._values[name] = self._consul.get(f"{path}{'&' if '?' in path else '?'}consistent")[1]
+        for key in PLACEMENT_INPUTS:
+            read = read_prefix if key.endswith("/") else read_key
+            self._views[key] = read(self._consul, key, consistent=True, previous=self._view(key))
+        self._checks = self._consul.get(f"{_CHECKS}?consistent")[1] or []
         for watch in self._watches:  # a slow read may have replaced a newer value
             watch.repeat()
 
     def is_ready(self) -> bool:
         """Return whether every watch has received its first response."""
-        return len(self._values) == len(_WATCHES)
+        return self._checks is not None and len(self._views) == len(_ELECTION_INPUTS) + len(PLACEMENT_INPUTS)
 
     def is_lock_free(self) -> bool:
         """Return whether no session holds the lock. False until the watch's first response."""
-        return "lock" in self._values and not self.lock_session()
+        return keys.PRIMARY_LOCK in self._views and not self.lock_session()
 
     def lock_session(self) -> str | None:
         """Return the session that holds the lock, or None if the lock is free or not known yet."""
-        session = (self._values.get("lock") or [{}])[0].get("Session")
-        return str(session) if session else None
+        return self._view(keys.PRIMARY_LOCK).entry(keys.PRIMARY_LOCK).session or None
 
     def heartbeat(self) -> Heartbeat | None:
         """Return the primary's latest heartbeat, or None if none was ever written."""
-        return self._decode(_read_heartbeat, self._values.get("heartbeat"))
+        return self._view(keys.HEARTBEAT).get(keys.HEARTBEAT)
 
     def reported_epochs(self) -> list[int]:
         """Return the epochs in the workers' reports. A compromised worker can report any number."""
@@ -142,22 +149,22 @@ class ClusterView:
     def can_be_primary(self, host: str) -> bool:
         """Return whether the host's Serf check and its orchestrator's check are both passing."""
         status = {c["CheckID"]: c["Status"] for c in self.health() if c["Node"] == host}
-        return status.get("serfHealth") == "passing" and status.get(keys.ORCHESTRATOR_CHECK) == "passing"
+        return status.get("serfHealth") == "passing" and status.get(naming.ORCHESTRATOR_CHECK) == "passing"
 
     def promotion_request(self) -> PromotionRequest | None:
         """Return the operator's request for a different primary, if any."""
-        return self._decode(parse_request, self._values.get("promotion"))
+        return self._derive(parse_request, keys.PROMOTION)
 
     def desired_state(self) -> tuple[DesiredServices | None, frozenset[str]]:
         """Return the desired services and the stopped ones. None means unpublished or invalid, and must stop nothing.
 
         They come from one response. Otherwise a stopped service could start while it is being removed.
         """
-        return self._decode(_read_desired, self._values.get("desired"))
+        return self._derive(_read_desired, keys.DESIRED)
 
     def environments(self) -> frozenset[str]:
         """Return the names of the applications that are environments."""
-        return self._decode(_read_environments, self._values.get("applications"))
+        return self._derive(environment_names, keys.APPLICATIONS)
 
     def reports(self) -> InstanceReports:
         """Return the instance reports by host and instance."""
@@ -169,61 +176,48 @@ class ClusterView:
 
     def _raw_reports(self) -> dict[str, WorkerReport]:
         """Return each worker's report by host. A damaged report counts as an empty one."""
-        return self._decode(self._read_reports, self._values.get("reports"))
-
-    def _read_reports(self, entries: Iterable[Mapping[str, Any]]) -> dict[str, WorkerReport]:
-        """Decode only the reports that have changed, because the watch returns all of them on every change."""
-        reports = {}
-        for entry in entries:
-            host, value = keys.host_of(entry["Key"]), entry.get("Value")
-            if entry["Key"] == keys.report_key(host):
-                cached = self._reports.get(host)
-                if cached is None or cached[0] != value:
-                    cached = value, try_from_data(WorkerReport, _bounded_report(decode_entry(entry))) or WorkerReport()
-                reports[host] = cached
-        self._reports = reports
-        return {host: report for host, (_, report) in reports.items()}
+        return self._derive(_read_reports, keys.REPORTS)
 
     def volume_placements(self) -> dict[str, VolumePlacement]:
         """Return the placement of each volume, by name."""
-        return self._decode(read_volume_placements, self._values.get("volumes"))
+        return self._derive(read_volume_placements, keys.VOLUMES)
 
     def releasable_holds(self) -> ReleasableHolds:
         """Return the holds that end if their command dies."""
-        return self._decode(read_releasable_holds, self._values.get("volumes"))
+        return self._derive(read_releasable_holds, keys.VOLUMES)
 
-    def standby_values(self) -> KvSnapshot:
+    def standby_values(self) -> KvView:
         """Return the records, reports and decisions of standby volumes."""
-        return self._decode(KvSnapshot, self._values.get("standby"))
+        return self._view(keys.STANDBY)
 
     def standbys(self) -> dict[str, StandbyRecord]:
         """Return the record of each application that has standby volumes."""
-        records = self.standby_values().below(StandbyRecord, keys.STANDBY_RECORDS)
+        records = self.standby_values().all(keys.STANDBY_RECORDS)
         return {app: record for app, record in records.items() if record.volumes}
 
-    def report_keys(self) -> list[str]:
-        """Return all keys that the workers have written, including volume markers."""
-        return [entry["Key"] for entry in self._values.get("reports") or ()]
+    def volume_markers(self) -> list[tuple[str, ...]]:
+        """Return the host and the volume of each marker that the workers have written."""
+        return keys.VOLUME_MARKERS.names_in(self._view(keys.REPORTS))
 
     def drains(self) -> dict[str, Drain]:
         """Return the drain requests by host."""
-        return self._decode(read_drains, self._values.get("hosts"))
+        return self._view(keys.HOST_REQUESTS).all(keys.DRAINS)
 
     def pauses(self, unix_now: float) -> dict[str, str]:
         """Return a description of each active placement pause, by host or `keys.ALL_HOSTS`."""
-        return active_pauses(self._decode(read_pauses, self._values.get("hosts")), unix_now)
+        return active_pauses(self._view(keys.HOST_REQUESTS).all(keys.PAUSES), unix_now)
 
     def releases(self) -> dict[str, IndexedRelease]:
         """Return the record of each service's latest release command."""
-        return self._decode(read_releases, self._values.get("releases"))
+        return self._derive(read_releases, keys.RELEASES)
 
     def restart_requests(self) -> StoredRequests:
         """Return the operator's restart requests by service."""
-        return self._decode(read_restart_requests, self._values.get("restarts"))
+        return self._derive(read_restart_requests, keys.RESTART_REQUESTS)
 
     def rollout_indexes(self) -> dict[str, int]:
         """Return the ModifyIndex of each service's rollout record."""
-        return self._decode(rollout_indexes, self._values.get("rollouts"))
+        return self._derive(rollout_indexes, keys.ROLLOUTS)
 
     def release_reports(self) -> ReleaseReports:
         """Return the reports on release commands by host and service."""
@@ -231,7 +225,7 @@ class ClusterView:
 
     def jobs(self) -> tuple[dict[str, JobState], frozenset[str]]:
         """Return the state of each job, and the names of the jobs with a manual run request."""
-        return self._decode(read_jobs, self._values.get("jobs"))
+        return self._derive(read_jobs, keys.JOBS)
 
     def reporting_hosts(self) -> frozenset[str]:
         """Return the hosts whose worker agent has written a report."""
@@ -243,40 +237,38 @@ class ClusterView:
 
     def desired_hosts(self) -> DesiredHosts | None:
         """Return the operator's list of hosts, or None if it is unpublished or invalid."""
-        return self._decode(_read_hosts, self._values.get("inventory"))
+        return self._derive(_read_hosts, keys.DESIRED_HOSTS)
 
     def confirmations(self) -> dict[str, TableVersion]:
-        """Return the valid confirmations by `keys.confirmation_key`."""
-        return self._decode(_read_confirmations, self._values.get("confirmations"))
+        """Return the valid confirmations by `keys.CONFIRMATIONS`."""
+        return self._derive(_read_confirmations, keys.CONFIRMATIONS)
 
     def health(self) -> list[Mapping[str, Any]]:
-        return list(self._values.get("health") or ())
+        return list(self._checks or ())
 
-    def _decode(self, read: Callable[[Any], T], entries: Any) -> T:
-        """Return `read(entries)`, which is computed once per change and not in every cycle. Callers must not modify it."""
-        cached = self._decoded.get(read)
-        result: T = cached[1] if cached and cached[0] == entries else read(entries or ())
-        self._decoded[read] = entries, result
+    def _view(self, key: str) -> KvView:
+        return self._views.get(key) or KvView()
+
+    def _derive(self, read: Callable[[KvView], T], key: str) -> T:
+        """Apply `read` to a watch's view, once per change and not in every cycle. Callers must not modify the result."""
+        values, cached = self._view(key), self._derived.get(read)
+        result: T = cached[1] if cached and cached[0] == values else read(values)
+        self._derived[read] = values, result
         return result
 
 
-def _read_heartbeat(entries: Sequence[Mapping[str, Any]]) -> Heartbeat | None:
-    return try_from_data(Heartbeat, decode_entry(entries[0])) if entries else None
+def _read_reports(values: KvView) -> dict[str, WorkerReport]:
+    stored = values.keys_of(keys.REPORTS)
+    return {host: values.get_valid(key, trim=_bounded_report) or WorkerReport() for host, key in stored.items()}
 
 
-def _read_desired(entries: Sequence[Mapping[str, Any]]) -> tuple[DesiredServices | None, frozenset[str]]:
-    by_key = {entry["Key"]: entry for entry in entries}
-    entry = by_key.get(keys.DESIRED_SERVICES)
-    desired = try_from_data(DesiredServices, decode_entry(entry)) if entry else None
-    return desired, frozenset(name for name in (desired.services if desired else ()) if keys.STOPS + name in by_key)
+def _read_desired(values: KvView) -> tuple[DesiredServices | None, frozenset[str]]:
+    desired = values.get(keys.DESIRED_SERVICES)
+    return desired, frozenset(name for name in (desired.services if desired else ()) if keys.STOPS.of(name) in values)
 
 
-def _read_environments(entries: Sequence[Mapping[str, Any]]) -> frozenset[str]:
-    return environment_names({entry["Key"]: decode_entry(entry) for entry in entries})
-
-
-def _read_hosts(entries: Sequence[Mapping[str, Any]]) -> DesiredHosts | None:
-    desired = try_from_data(DesiredHosts, decode_entry(entries[0])) if entries else None
+def _read_hosts(values: KvView) -> DesiredHosts | None:
+    desired = values.get(keys.DESIRED_HOSTS)
     if desired is None or not desired.hosts:
         return None
     try:
@@ -286,8 +278,8 @@ def _read_hosts(entries: Sequence[Mapping[str, Any]]) -> DesiredHosts | None:
         return None
 
 
-def _read_confirmations(entries: Sequence[Mapping[str, Any]]) -> dict[str, TableVersion]:
-    return {entry["Key"]: version for entry in entries if (version := try_from_data(TableVersion, decode_entry(entry)))}
+def _read_confirmations(values: KvView) -> dict[str, TableVersion]:
+    return {key: version for key in values.keys_of(keys.CONFIRMATIONS).values() if (version := values.get(key))}
 
 
 def _bounded_report(data: Any) -> Any:

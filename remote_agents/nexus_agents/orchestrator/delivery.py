@@ -5,13 +5,12 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
-from ..common.consul import Consul, ConsulError, KvSnapshot, set_operation
+from ..common.consul import Consul, ConsulError, read_prefixes, set_operation
 from ..common.notify import log
 from ..common.runtime import Thread, now, sleep, wall_time
-from ..common.watch import Watch
-from ..protocol import keys
+from ..common.watch import KeyWatch
+from ..protocol import keys, naming
 from ..protocol.codec import to_data
 from ..protocol.delivery import (
     CATALOG_INPUTS,
@@ -28,9 +27,10 @@ from ..protocol.delivery import (
     parse_catalog,
 )
 from ..protocol.delivery_health import Gap, find_gaps
-from ..protocol.network import ClusterHost, DesiredHosts
+from ..protocol.network import ClusterHost
 from ..protocol.reports import InstanceState, WaitReason
 from ..protocol.rollouts import running_spec
+from ..protocol.view import KvView
 from .election.lock import FencedLock, NotPrimaryError
 from .placement.model import InstanceReports
 
@@ -108,13 +108,13 @@ class NeedsPublisher(Thread):
     ) -> None:
         super().__init__(name="needs publisher", daemon=True)
         self._consul, self._lock, self._trigger, self._on_lacking = consul.clone(), lock, trigger, on_lacking
-        self._reports, self._values = KvSnapshot(), KvSnapshot()
+        self._reports, self._values = KvView(), KvView()
         self._inputs: Mapping[str, bytes] = {}
         self._needs: Sequence[Need] = ()
         self._records: Mapping[str, HostNeeds] = {}
 
     def run(self) -> None:
-        Watch(self._consul, f"/v1/kv/{keys.DELIVERY_REPORTS}?recurse", self._on_reports).start()
+        KeyWatch(self._consul, keys.DELIVERY_REPORTS, self._on_reports).start()
         synced, synced_at, compared = None, float("-inf"), None
         while True:
             sleep(SYNC_INTERVAL)
@@ -129,28 +129,26 @@ class NeedsPublisher(Thread):
                     log(f"cannot list the artifacts that hosts need: {error}")
             if compared is not self._reports:
                 compared = self._reports
-                self._on_lacking(self._find_lacking(compared.below(DeliveryReport, keys.DELIVERY_REPORTS)))
+                self._on_lacking(self._find_lacking(compared.all(keys.DELIVERY_REPORTS)))
 
-    def _on_reports(self, entries: Any) -> None:
-        self._reports = KvSnapshot(entries or ())
+    def _on_reports(self, values: KvView) -> None:
+        self._reports = values
 
     def sync(self) -> None:
         """Write the records that differ from a consistent read. Raises ConsulError or NotPrimaryError."""
         prefixes = (*CATALOG_INPUTS, keys.STANDBY_RECORDS, keys.DESIRED_HOSTS, keys.DELIVERY_NEEDS, keys.EPOCH)
-        response = self._consul.put("/v1/txn?consistent", [{"KV": {"Verb": "get-tree", "Key": key}} for key in prefixes])
-        entries = [result["KV"] for result in (response or {}).get("Results") or ()]
-        values = self._values = KvSnapshot(entries, self._values)
-        if (inputs := values.raw_values()) == self._inputs:
+        values = self._values = read_prefixes(self._consul, *prefixes, consistent=True, previous=self._values)
+        if (inputs := values.raw) == self._inputs:
             return
-        catalog, inventory = parse_catalog(inputs), values.get(DesiredHosts, keys.DESIRED_HOSTS)
+        catalog, inventory = parse_catalog(values), values.get(keys.DESIRED_HOSTS)
         if catalog is None or inventory is None:
             return
         hosts = inventory.hosts if len(inventory.hosts) > 1 else {}  # a single host cannot miss a deploy
-        stored = values.below(HostNeeds, keys.DELIVERY_NEEDS)
+        stored = values.all(keys.DELIVERY_NEEDS)
         self._needs = list_running_needs(catalog, hosts)
         self._records = plan_records(self._needs, hosts, stored, self._lock.epoch, wall_time())
-        for host in sorted({*self._records, *values.names(keys.DELIVERY_NEEDS)}):
-            key, record = keys.delivery_needs_key(host), to_data(self._records.get(host))
+        for host in sorted({*self._records, *values.keys_of(keys.DELIVERY_NEEDS)}):
+            key, record = keys.DELIVERY_NEEDS.of(host), to_data(self._records.get(host))
             if record is None or record != to_data(stored.get(host)):
                 operation = set_operation(key, record) if record else {"Verb": "delete", "Key": key}
                 self._consul.transact([*self._lock.fence(), operation])
@@ -178,7 +176,7 @@ class ArtifactWaits:
         result = {host: dict(on_host) for host, on_host in reports.items()}
         for host, on_host in reports.items():
             for name, report in on_host.items():
-                is_fetching = lacking.get((keys.service_of(name), host))
+                is_fetching = lacking.get((naming.service_of(name), host))
                 if is_fetching is None or report.wait_reason is not WaitReason.MISSING_VERSION:
                     continue
                 since = self._failing_since[name, host] = now if is_fetching else before.get((name, host), now)

@@ -6,17 +6,18 @@ job runs never depend on another service, even when no instance is left. This mo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ..common.consul import decode_entry, set_operation
+from ..common.consul import set_operation
 from ..protocol import keys
 from ..protocol.assignments import ReleaseState
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.reports import InstanceState
 from ..protocol.rollouts import Rollout, RolloutState
 from ..protocol.spec import ServiceSpec
+from ..protocol.view import KvView
 from .assignments import Specs
 from .placement.model import ObservedState
 from .placement.replicas import is_up
@@ -209,15 +210,12 @@ def _is_enabled(spec: ServiceSpec) -> bool:
     return spec.is_job or not spec.replicas.is_zero
 
 
-def read_approved_versions(entries: Iterable[Mapping[str, Any]]) -> dict[str, ServiceSpec | None]:
-    """Decode the KV entries below `keys.APPROVED_VERSIONS`."""
-    return {
-        str(entry["Key"]).removeprefix(keys.APPROVED_VERSIONS): try_from_data(ServiceSpec, decode_entry(entry))
-        for entry in entries
-    }
+def read_approved_versions(values: KvView) -> dict[str, ServiceSpec | None]:
+    """Return the approved versions by service. A corrupt one is None."""
+    return {name: values.get(key) for name, key in values.keys_of(keys.APPROVED_VERSIONS).items()}
 
 
 def approval_operation(name: str, spec: ServiceSpec | None) -> dict[str, Any]:
     """Return the KV operation for one result of `Dependencies.approvals`."""
-    key = keys.approved_version_key(name)
+    key = keys.APPROVED_VERSIONS.of(name)
     return set_operation(key, to_data(spec)) if spec else {"Verb": "delete", "Key": key}

@@ -9,18 +9,19 @@ This module does no I/O. Times are Unix seconds.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
-from ..common.consul import decode_entry, encode_value
+from ..common.consul import encode_value
 from ..common.runtime import format_utc
 from ..protocol import jobs, keys
-from ..protocol.codec import to_data, try_from_data, wire
+from ..protocol.codec import to_data, wire
 from ..protocol.jobs import ActiveRun, JobResult, PastRun
 from ..protocol.leadership import Event, EventKind
 from ..protocol.reports import InstanceReport, InstanceState
 from ..protocol.spec import DEFAULT_JOB_TIMEOUT, Schedule, ServiceSpec
+from ..protocol.view import KvView
 from .assignments import Assignments, Specs
 from .cron import ScheduleError, latest_due, next_due
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState
@@ -72,20 +73,16 @@ class JobState(jobs.JobState):
     def write_operation(self, name: str) -> dict[str, Any]:
         """Return the check-and-set operation that stores this state."""
         value = encode_value(to_data(replace(self, index=0)))
-        return {"Verb": "cas", "Key": keys.job_key(name), "Value": value, "Index": self.index}
+        return {"Verb": "cas", "Key": keys.JOBS.of(name), "Value": value, "Index": self.index}
 
 
-def read_jobs(entries: Iterable[Mapping[str, Any]]) -> tuple[dict[str, JobState], frozenset[str]]:
+def read_jobs(values: KvView) -> tuple[dict[str, JobState], frozenset[str]]:
     """Return the job states by name, and the jobs with a manual run request. An invalid state is read as empty."""
-    states, run_requests = {}, set()
-    for entry in entries:
-        name = str(entry["Key"]).removeprefix(keys.JOBS)
-        if name.endswith(keys.JOB_RUN_SUFFIX):
-            run_requests.add(name.removesuffix(keys.JOB_RUN_SUFFIX))
-        else:
-            state = try_from_data(JobState, decode_entry(entry)) or JobState()
-            states[name] = replace(state, index=int(entry["ModifyIndex"]))
-    return states, frozenset(run_requests)
+    states = {
+        name: JobState(**{f.name: getattr(state, f.name) for f in fields(state)}, index=values.index(keys.JOBS.of(name)))
+        for name, state in values.all(keys.JOBS).items()
+    }
+    return states, frozenset(values.keys_of(keys.JOB_RUN_REQUESTS))
 
 
 @dataclass(frozen=True, slots=True)

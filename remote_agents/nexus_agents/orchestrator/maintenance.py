@@ -1,4 +1,4 @@
-"""Read drain and pause requests, and report their progress.
+"""Apply drain and pause requests, and report their progress.
 
 The operator writes the requests below `keys.HOST_REQUESTS`, and the primary only reads them. The primary writes the
 requests that it has applied to `keys.HOST_REQUEST_STATUS`, with the services that remain on each drained host and the
@@ -7,14 +7,11 @@ reasons. The operator's command waits for that status, and `inv status` shows it
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
-from ..common.consul import decode_entry
 from ..common.runtime import format_utc
 from ..protocol import keys
-from ..protocol.codec import try_from_data, valid_entries
 from ..protocol.hosts import (
     AcknowledgedRequest,
     Drain,
@@ -30,16 +27,6 @@ from .placement.model import Worker
 MAX_REASON_LENGTH = 200  # characters
 
 
-def read_drains(entries: Iterable[Mapping[str, Any]]) -> dict[str, Drain]:
-    """Return the drains by host. An invalid value also drains, because an operator meant to take the host out of use."""
-    return {host: try_from_data(Drain, value) or Drain() for host, value in _requests_of_kind(keys.DRAINED, entries)}
-
-
-def read_pauses(entries: Iterable[Mapping[str, Any]]) -> dict[str, Pause]:
-    """Return the pauses by host or `keys.ALL_HOSTS`. One without a valid expiry is ignored, because it would never end."""
-    return valid_entries(Pause, dict(_requests_of_kind(keys.PAUSED, entries)))
-
-
 def active_pauses(pauses: Mapping[str, Pause], unix_now: float) -> dict[str, str]:
     """Describe the expiry and the reason of each pause that is in effect."""
     return {
@@ -47,14 +34,6 @@ def active_pauses(pauses: Mapping[str, Pause], unix_now: float) -> dict[str, str
         for host, pause in pauses.items()
         if is_active(pause.until, unix_now)
     }
-
-
-def _requests_of_kind(kind: str, entries: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, object]]:
-    """Yield the host and the value of each request of this kind."""
-    for entry in entries:
-        host, _, request_kind = str(entry["Key"]).removeprefix(keys.HOST_REQUESTS).partition("/")
-        if request_kind == kind:
-            yield host, decode_entry(entry)
 
 
 def _format_reason(request: OperatorRequest) -> str:

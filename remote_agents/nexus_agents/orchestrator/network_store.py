@@ -6,18 +6,18 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..common.consul import Consul, set_operation
+from ..common.consul import Consul, read_key, set_operation
 from ..common.runtime import now
 from ..protocol import keys
 from ..protocol.assignments import AssignmentVersion
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.leadership import Event
 from ..protocol.network import AddressLedger, NetworkTable, TableVersion
 from .assignments import MAX_TRANSACTION_BYTES, Assignments, value_bytes
 from .election.lock import FencedLock
 from .network_table import NetworkInputs, NetworkPlanner
 
-_KEYS = (keys.NETWORK_TABLE, keys.ADDRESS_LEDGER)
+_KEYS: tuple[str, ...] = (keys.NETWORK_TABLE, keys.ADDRESS_LEDGER)
 NETWORK_OPERATIONS = len(_KEYS)  # that `write` adds to a transaction
 VERIFY_INTERVAL = 10.0  # seconds between two checks that the keys were not deleted or edited
 
@@ -36,20 +36,23 @@ class NetworkStore:
 
     def load(self) -> None:
         """Read both keys. Call it before reading the assignments, so that `write` detects any change in between."""
-        self._indexes[keys.NETWORK_TABLE], table = self._consul.read(keys.NETWORK_TABLE, consistent=True)
-        self._indexes[keys.ADDRESS_LEDGER], ledger = self._consul.read(keys.ADDRESS_LEDGER, consistent=True)
+        table, ledger = (read_key(self._consul, key, consistent=True) for key in _KEYS)
+        self._indexes = {
+            keys.NETWORK_TABLE: table.index(keys.NETWORK_TABLE),
+            keys.ADDRESS_LEDGER: ledger.index(keys.ADDRESS_LEDGER),
+        }
         self._seen = max(self._seen, self.table.version) if self.table else self._seen
         # Each job step reloads, and comparing is much cheaper than decoding.
-        if table != to_data(self.table):
-            self.table = try_from_data(NetworkTable, table)
-        self._ledger, self._verified_at = try_from_data(AddressLedger, ledger), now()
+        if table.data(keys.NETWORK_TABLE) != to_data(self.table):
+            self.table = table.get(keys.NETWORK_TABLE)
+        self._ledger, self._verified_at = ledger.get(keys.ADDRESS_LEDGER), now()
 
     def was_modified(self) -> bool:
         """Return whether a key has changed in Consul. It checks only once per VERIFY_INTERVAL."""
         if now() - self._verified_at < VERIFY_INTERVAL:
             return False
         self._verified_at = now()
-        return any(self._consul.read(key, consistent=True)[0] != index for key, index in self._indexes.items())
+        return any(read_key(self._consul, key, consistent=True).index(key) != index for key, index in self._indexes.items())
 
     def planner(self, inputs: NetworkInputs) -> NetworkPlanner:
         inputs = replace(inputs, stored_versions=self.assignment_versions)
@@ -88,6 +91,5 @@ class NetworkStore:
         return bool(records or operations)
 
     def _record_assignments(self, operations: Sequence[Mapping[str, Any]], index: int) -> None:
-        for key in (operation["Key"] for operation in operations):
-            if key.startswith(keys.ASSIGNMENTS) and key == keys.assignment_key(host := keys.host_of(key)):
-                self.assignment_versions[host] = AssignmentVersion(self._lock.epoch, index)
+        for (host,) in keys.ASSIGNMENTS.names_in(operation["Key"] for operation in operations):
+            self.assignment_versions[host] = AssignmentVersion(self._lock.epoch, index)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from ..protocol import keys
+from ..protocol import naming
 from ..protocol.applications import short_name
 from ..protocol.assignments import AssignmentVersion
 from ..protocol.network import (
@@ -35,7 +35,7 @@ class NetworkInputs:
     hosts: DesiredHosts
     published: DesiredServices | None
     reports: InstanceReports = field(default_factory=dict)
-    confirmations: Mapping[str, TableVersion] = field(default_factory=dict)  # by `keys.confirmation_key`
+    confirmations: Mapping[str, TableVersion] = field(default_factory=dict)  # by `keys.CONFIRMATIONS`
     unreadable: Unreadable = field(default_factory=dict)
     reported_versions: Mapping[str, AssignmentVersion] = field(default_factory=dict)  # by host, if its report has one
     stored_versions: Mapping[str, AssignmentVersion] = field(default_factory=dict)  # of the assignments; set by the store
@@ -75,7 +75,7 @@ class NetworkPlanner:
         if self._intact_table and replace(self._intact_table, version=self._version) == table:
             return None
         # The addresses in an unreadable assignment are unknown if the table was lost, so its service keeps all of them.
-        unreadable = {keys.service_of(name) for names in self.inputs.unreadable.values() for name in names}
+        unreadable = {naming.service_of(name) for names in self.inputs.unreadable.values() for name in names}
         held = {a: name for a, name in self.ledger.owners.items() if name in unreadable and a not in self.ledger.withdrawn}
         ledger = self.pool.next_ledger(held | listed_addresses(services), self._version)
         return table, ledger
@@ -85,7 +85,7 @@ class NetworkPlanner:
         endpoints, assigned = dict[str, list[Endpoint]](), dict[str, ServiceSpec]()
         for host, instance, spec, address in self._addressed(assignments):
             if address:
-                name = keys.service_of(instance)
+                name = naming.service_of(instance)
                 endpoints.setdefault(name, []).append(make_endpoint(host, instance, spec, address))
                 if name not in assigned or assigned[name].unverified:
                     assigned[name] = spec
@@ -110,7 +110,7 @@ class NetworkPlanner:
         repaired: Assignments = {}
         taken = assigned_addresses(assignments)
         for host, instance, spec, address in self._addressed(assignments):
-            if address is None and (new := self.pool.instance_address(keys.service_of(instance), host, taken)):
+            if address is None and (new := self.pool.instance_address(naming.service_of(instance), host, taken)):
                 repaired.setdefault(host, dict(assignments[host]))[instance] = replace(spec, address=new)
                 taken.add(new)
         return repaired
@@ -138,7 +138,7 @@ class NetworkPlanner:
             spec, report = assignments.get(host, {}).get(instance), self.inputs.reports.get(host, {}).get(instance)
             if instance in self.inputs.unreadable.get(host, ()):
                 yield endpoint
-            elif (host, keys.service_of(instance)) in self.inputs.fenced:
+            elif (host, naming.service_of(instance)) in self.inputs.fenced:
                 continue
             elif spec is None or endpoint.draining:
                 if is_reported(endpoint, report) or self._may_be_unreported(endpoint):

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ..common.consul import Consul, set_operation
-from ..protocol import keys
+from ..protocol import keys, naming
 from ..protocol.capacity import Shortage
-from ..protocol.codec import to_data, try_from_data, valid_entries
+from ..protocol.codec import to_data
 from ..protocol.hosts import HostRequestStatus
 from ..protocol.leadership import Event, EventKind
 from ..protocol.stops import StopStatus
@@ -38,7 +38,7 @@ def collect_anonymous_volumes(
     reported: dict[tuple[str, str | None], set[str]] = {}
     for on_host in reports.values():
         for instance, report in on_host.items():
-            reported.setdefault((keys.service_of(instance), report.revision), set()).update(report.anonymous_volumes)
+            reported.setdefault((naming.service_of(instance), report.revision), set()).update(report.anonymous_volumes)
     for name in sorted(specs):
         revision = specs[name].revision
         paths = reported.get((name, revision), ())
@@ -74,7 +74,7 @@ class Notices:
 
     def write_operations(self, before: Notices) -> list[dict[str, Any]]:
         """Return the KV operations for the values that differ from `before`."""
-        values = {
+        values: dict[str, tuple[object, object]] = {
             keys.BLOCKED_SERVICES: (self.waiting, before.waiting),
             keys.ANONYMOUS_VOLUMES: (self.anonymous_volumes, before.anonymous_volumes),
             keys.HOST_REQUEST_STATUS: (self.maintenance, before.maintenance),
@@ -99,16 +99,12 @@ class Notices:
 
 def read_notices(consul: Consul) -> Notices:
     """Read the published notices, ignoring invalid entries. Raises ConsulError."""
-    waiting, anonymous_volumes, request_status, shortages = (
-        consul.read(key, consistent=True)[1]
-        for key in (keys.BLOCKED_SERVICES, keys.ANONYMOUS_VOLUMES, keys.HOST_REQUEST_STATUS, keys.SHORTAGES)
-    )
     return Notices(
-        valid_entries(str, waiting),
-        valid_entries(AnonymousVolumes, anonymous_volumes),
-        try_from_data(HostRequestStatus, request_status) or HostRequestStatus(),
-        valid_entries(Shortage, shortages),
-        try_from_data(StopStatus, consul.read(keys.STOP_STATUS, consistent=True)[1]) or StopStatus(),
+        consul.read(keys.BLOCKED_SERVICES, consistent=True) or {},
+        consul.read(keys.ANONYMOUS_VOLUMES, consistent=True) or {},
+        consul.read(keys.HOST_REQUEST_STATUS, consistent=True) or HostRequestStatus(),
+        consul.read(keys.SHORTAGES, consistent=True) or {},
+        consul.read(keys.STOP_STATUS, consistent=True) or StopStatus(),
     )
 
 

@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..common.consul import Consul, ConsulError, decode_entry, set_operation
+from ..common.consul import Consul, ConsulError, read_key, read_prefix, set_operation
 from ..common.runtime import now, wall_time
-from ..protocol import keys
+from ..protocol import keys, naming
 from ..protocol.assignments import Assignment, AssignmentVersion
-from ..protocol.codec import to_data, try_from_data, valid_entries
+from ..protocol.codec import to_data
 from ..protocol.hosts import Drain, HostRequestStatus, RemainingReason, RemainingService
 from ..protocol.leadership import Event, EventKind
 from ..protocol.network import DesiredHosts
@@ -33,7 +33,7 @@ from .assignments import (
 )
 from .autoscaler import Autoscaler, live_reports
 from .catalog import CatalogEntry, catalog_entries
-from .cluster_view import REFRESHED_PREFIXES, ClusterView, WorkerLiveness, observed_instances
+from .cluster_view import PLACEMENT_INPUTS, ClusterView, WorkerLiveness, observed_instances
 from .delivery import ArtifactWaits
 from .dependencies import ApprovedVersions, Dependencies, approval_operation, read_approved_versions
 from .election.lock import MAX_OPERATIONS, FencedLock
@@ -69,7 +69,7 @@ from .volume_store import (
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
 MAX_REFRESHED_ASSIGNMENTS = 24  # per transaction
 _RELOADED_PREFIXES = (
-    *REFRESHED_PREFIXES,
+    *PLACEMENT_INPUTS,
     keys.NETWORK_TABLE,
     keys.ADDRESS_LEDGER,
     keys.ASSIGNMENTS,
@@ -156,7 +156,8 @@ class PrimaryLoop:
         The watches deliver the parts of its transaction at different times, so this checks with a consistent read.
         """
         is_renaming = any(placement.hold == RENAMING for placement in self._view.volume_placements().values())
-        index = self._consul.read(keys.DESIRED_SERVICES, consistent=True)[0] if is_renaming else 0
+        key = keys.DESIRED_SERVICES
+        index = read_key(self._consul, key, consistent=True).index(key) if is_renaming else 0
         if index != self._rename_index:
             self._rename_index = index
             self.invalidate()
@@ -329,9 +330,9 @@ class PrimaryLoop:
         """Let a ready member take the backups of its group's volume."""
         if not next_backup_move(published, observed):
             return
-        index, value = self._consul.read(keys.DESIRED_SERVICES, consistent=True)
-        if (current := try_from_data(DesiredServices, value)) and (move := next_backup_move(current, observed)):
-            self._lock.write(backup_move_operations(*move, observed, index), [])
+        values = read_key(self._consul, keys.DESIRED_SERVICES, consistent=True)
+        if (current := values.get(keys.DESIRED_SERVICES)) and (move := next_backup_move(current, observed)):
+            self._lock.write(backup_move_operations(*move, observed, values.index(keys.DESIRED_SERVICES)), [])
             self.invalidate()  # the watch may still have the old placement
             self._view.changed.set()
 
@@ -404,13 +405,11 @@ class PrimaryLoop:
         self._network.load()
         self._rollouts.load()
         assignments = self._read_assignments()
-        self._autoscaler.load(self._consul.read(keys.REPLICA_COUNTS, consistent=True)[1])
-        self._backoffs.load(self._consul.read(keys.PLACEMENT_FAILURES, consistent=True)[1])
-        self._approved = read_approved_versions(
-            self._consul.get(f"/v1/kv/{keys.APPROVED_VERSIONS}?recurse&consistent")[1] or ()
-        )
+        self._autoscaler.load(self._consul.read(keys.REPLICA_COUNTS, consistent=True) or {})
+        self._backoffs.load(self._consul.read(keys.PLACEMENT_FAILURES, consistent=True) or {})
+        self._approved = read_approved_versions(read_prefix(self._consul, keys.APPROVED_VERSIONS, consistent=True))
         self._notices = read_notices(self._consul)
-        self._stale_reports = valid_entries(float, self._consul.read(keys.STALE_REPORTS, consistent=True)[1])
+        self._stale_reports = self._consul.read(keys.STALE_REPORTS, consistent=True) or {}
         for entry in self._network.table.services.values() if self._network.table else ():
             for endpoint in entry.endpoints:
                 self._known.setdefault(endpoint.host, set()).add(endpoint.instance)
@@ -428,7 +427,7 @@ class PrimaryLoop:
         """Return the listed hosts' reports on instances that they have been assigned, unless those are `fenced`."""
         self._known = {host: {*self._known.get(host, ()), *assignments.get(host, ())} for host in hosts.hosts}
         return {
-            host: {n: r for n, r in on_host.items() if n in self._known[host] and (host, keys.service_of(n)) not in fenced}
+            host: {n: r for n, r in on_host.items() if n in self._known[host] and (host, naming.service_of(n)) not in fenced}
             for host, on_host in self._view.reports().items()
             if host in self._known
         }
@@ -446,8 +445,8 @@ class PrimaryLoop:
         A worker does not stop a service whose spec it cannot read, so the entry must not stay behind.
         """
         for host, specs in self._unreadable.items():
-            if not set(map(keys.service_of, specs)) <= keep:
-                retained = {host: {name: spec for name, spec in specs.items() if keys.service_of(name) in keep}}
+            if not set(map(naming.service_of, specs)) <= keep:
+                retained = {host: {name: spec for name, spec in specs.items() if naming.service_of(name) in keep}}
                 self._lock.write([assignment_operation(host, self._lock.epoch, assignments[host], retained)], [])
                 self._unreadable = {**self._unreadable, **retained}
 
@@ -458,7 +457,7 @@ class PrimaryLoop:
         }
         for host, specs in self._unreadable.items():
             revisions[host] = {**dict.fromkeys(specs, ""), **revisions.get(host, {})}
-        copies = find_volume_copies(self._view.report_keys(), self._service_assignments())
+        copies = find_volume_copies(self._view.volume_markers(), self._service_assignments())
         stored = self._network.assignment_versions
         return ObservedState(
             workers,
@@ -583,15 +582,15 @@ class PrimaryLoop:
         self._view.changed.set()
 
     def _read_assignments(self) -> Assignments:
-        _, entries = self._consul.get(f"/v1/kv/{keys.ASSIGNMENTS}?recurse&consistent")
-        by_host = {host: e for e in entries or () if e["Key"] == keys.assignment_key(host := keys.host_of(e["Key"]))}
+        values = read_prefix(self._consul, keys.ASSIGNMENTS, consistent=True)
+        by_host = values.keys_of(keys.ASSIGNMENTS)
         stored = {
             # A damaged value counts as empty, so that it does not crash each primary in turn.
-            host: try_from_data(Assignment, decode_entry(entry)) or Assignment(epoch=0, services={})
-            for host, entry in by_host.items()
+            host: values.get(key) or Assignment(epoch=0, services={})
+            for host, key in by_host.items()
         }
         self._network.assignment_versions = {
-            host: AssignmentVersion(stored[host].epoch, entry["ModifyIndex"]) for host, entry in by_host.items()
+            host: AssignmentVersion(stored[host].epoch, values.index(key)) for host, key in by_host.items()
         }
         self._unreadable = {
             host: {r.key: r.data for r in assignment.rejected} for host, assignment in stored.items() if assignment.rejected
@@ -600,7 +599,7 @@ class PrimaryLoop:
             host: {
                 name: spec
                 for name, spec in assignment.services.items()
-                if name == keys.instance_name(keys.service_of(name), max(1, spec.slot))
+                if name == naming.instance_name(naming.service_of(name), max(1, spec.slot))
             }
             for host, assignment in stored.items()
         }
@@ -608,8 +607,8 @@ class PrimaryLoop:
 
 def _job_state_operations(step: JobStep) -> list[dict[str, Any]]:
     """Return the KV operations that store a job's state and delete the requests that the step has handled."""
-    key = keys.job_key(step.name)
+    key = keys.JOBS.of(step.name)
     operations = [{"Verb": "delete", "Key": key} if step.state is None else step.state.write_operation(step.name)]
     if step.clears_run_request:
-        operations.append({"Verb": "delete", "Key": keys.job_run_request_key(step.name)})
+        operations.append({"Verb": "delete", "Key": keys.JOB_RUN_REQUESTS.of(step.name)})
     return operations

@@ -11,13 +11,14 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ..common.consul import decode_entry, encode_value, set_operation
-from ..protocol import assignments, keys
+from ..common.consul import encode_value, set_operation
+from ..protocol import assignments, keys, naming
 from ..protocol.assignments import AssignedRelease, ReleaseAssignment, ReleaseState
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.leadership import Event, EventKind
 from ..protocol.reports import ReleaseReport
 from ..protocol.spec import Replicas, ServiceSpec
+from ..protocol.view import KvView
 from .assignments import MAX_TRANSACTION_BYTES, Specs, value_bytes
 from .placement.memory import MemoryBudget
 from .placement.model import DesiredService, Instance, ObservedState
@@ -78,15 +79,13 @@ class ReleaseStep:
     started: tuple[assignments.ReleaseRecord, ...] = ()  # the command that the change assigns
 
 
-def read_releases(entries: Iterable[Mapping[str, Any]]) -> dict[str, IndexedRelease]:
+def read_releases(values: KvView) -> dict[str, IndexedRelease]:
     """Return the records by service. An invalid record matches no revision."""
     releases = {}
-    for entry in entries:
-        data = decode_entry(entry)
-        record = try_from_data(assignments.ReleaseRecord, data) or assignments.ReleaseRecord()
-        unreadable_spec = data.get("spec") if isinstance(data, dict) and record.spec is None else None
-        name = str(entry["Key"]).removeprefix(keys.RELEASES)
-        releases[name] = IndexedRelease(record, int(entry["ModifyIndex"]), unreadable_spec)
+    for name, key in values.keys_of(keys.RELEASES).items():
+        record = values.get(key) or assignments.ReleaseRecord()
+        data = values.data(key) if record.spec is None else None
+        releases[name] = IndexedRelease(record, values.index(key), data.get("spec") if isinstance(data, dict) else None)
     return releases
 
 
@@ -156,7 +155,7 @@ def _previous_spec(
         (instance, host): spec
         for host, on_host in sorted(assignments.items())
         for instance, spec in on_host.items()
-        if keys.service_of(instance) == name
+        if naming.service_of(instance) == name
     }
     # The result can be placed on any worker, so it must not be a spec that a restore took from one worker's disk.
     specs = {spec.revision: spec for spec in assigned.values() if not spec.unverified}
@@ -336,7 +335,7 @@ class _ReleasePlanner:
         text: str,
     ) -> ReleaseStep:
         """Return a step that writes the record, or deletes it if None, and updates the release assignments of `hosts`."""
-        key, index = keys.release_key(name), previous.index if previous else 0
+        key, index = keys.RELEASES.of(name), previous.index if previous else 0
         running = {n: r for n, r in self.releases.items() if r.is_running and n != name}
         operations: list[Mapping[str, Any]] = []
         if record is None:
@@ -348,5 +347,5 @@ class _ReleasePlanner:
         for host in sorted(hosts):
             assignment = to_data(ReleaseAssignment(epoch=self.epoch, releases={}))
             assignment["releases"] = {n: r.assignment_entry() for n, r in running.items() if r.record.host == host}
-            operations.append(set_operation(keys.release_assignment_key(host), assignment))
+            operations.append(set_operation(keys.RELEASE_ASSIGNMENTS.of(host), assignment))
         return ReleaseStep(tuple(operations), Event(kind=EventKind.RELEASE, service=name, text=text))

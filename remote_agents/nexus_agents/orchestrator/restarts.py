@@ -6,15 +6,16 @@ a surplus replica and is removed. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ..common.consul import decode_entry, set_operation
-from ..protocol import keys
-from ..protocol.codec import to_data, try_from_data
+from ..common.consul import set_operation
+from ..protocol import keys, naming
+from ..protocol.codec import to_data
 from ..protocol.rollouts import RestartRequest
 from ..protocol.spec import ServiceSpec
+from ..protocol.view import KvView
 from .assignments import Assignments, Specs
 from .placement.model import DesiredService
 from .rollouts.failures import AssignedInstance, FailureDetector
@@ -23,12 +24,9 @@ FAILURE_RETENTION = 60.0  # seconds for which the command can read why a restart
 StoredRequests = Mapping[str, tuple[int, RestartRequest | None]]  # service -> ModifyIndex, and the request if it is valid
 
 
-def read_restart_requests(entries: Iterable[Mapping[str, Any]]) -> StoredRequests:
-    """Decode the KV entries below `keys.RESTART_REQUESTS`."""
-    return {
-        e["Key"].removeprefix(keys.RESTART_REQUESTS): (e["ModifyIndex"], try_from_data(RestartRequest, decode_entry(e)))
-        for e in entries
-    }
+def read_restart_requests(values: KvView) -> StoredRequests:
+    """Return the ModifyIndex and the request of each service. A corrupt request is None."""
+    return {name: (values.index(key), values.get(key)) for name, key in values.keys_of(keys.RESTART_REQUESTS).items()}
 
 
 def apply_restarts(
@@ -42,7 +40,7 @@ def apply_restarts(
                 (instance, host)
                 for host, assigned in assignments.items()
                 for instance, spec in assigned.items()
-                if keys.service_of(instance) == name and spec.restart_id != request.id
+                if naming.service_of(instance) == name and spec.restart_id != request.id
             )
             specs[name] = replace(specs[name], restart_id=request.id)
             desired[name] = replace(desired[name], restarting=restarting)
@@ -73,7 +71,7 @@ class RestartTracker:
         current = [(name, index) for name, (index, _) in requests.items()]
         self._progress = {key: self._progress.get(key) or _Progress(now) for key in current}
         for name, (index, request) in sorted(requests.items()):
-            key, updated = keys.restart_request_key(name), None
+            key, updated = keys.RESTART_REQUESTS.of(name), None
             if request and name in specs and _is_restartable(specs[name]):
                 if specs[name].is_member and name not in instances:
                     continue  # it is unassigned between its stop and its start

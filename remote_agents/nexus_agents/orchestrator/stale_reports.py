@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from ..protocol import keys
+from ..protocol import naming
 from .placement.model import DesiredService, ObservedState
 
 STALE_AFTER = 35.0  # seconds; a worker reports at least every 10
@@ -54,7 +54,7 @@ def avoid_stale_hosts(
     unverified = {
         (name, host): replace(instance, passing=False)
         for (name, host), instance in observed.instances.items()
-        if host in stale and keys.service_of(name) not in movable
+        if host in stale and naming.service_of(name) not in movable
     }
     backoffs = {(name, host): _BACKOFF_REASON for name in movable for host in stale}
     return replace(

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ..common.consul import KvSnapshot, encode_value
+from ..common.consul import encode_value
 from ..common.runtime import format_utc
 from ..protocol import keys, volumes
 from ..protocol.codec import to_data
@@ -16,6 +16,7 @@ from ..protocol.network import Barrier, ClusterHost
 from ..protocol.spec import ServiceSpec
 from ..protocol.standby import StandbyRecord, Takeover
 from ..protocol.takeover import Obstacle, TakeoverFacts, find_obstacle
+from ..protocol.view import KvView
 from .placement.model import VolumePlacement, Worker
 
 
@@ -38,7 +39,7 @@ class FailoverInputs:
         lacking: (service, host) -> whether the host is still fetching the version that it lacks.
     """
 
-    values: KvSnapshot
+    values: KvView
     workers: Mapping[str, Worker]
     placements: Mapping[str, VolumePlacement]
     hosts: Mapping[str, ClusterHost]
@@ -54,12 +55,12 @@ class FailoverInputs:
 def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
     """Yield the next step for each application whose failover state must change, or whose standby can be promoted."""
     values = inputs.values
-    for app, record in values.below(StandbyRecord, keys.STANDBY_RECORDS).items():
+    for app, record in values.all(keys.STANDBY_RECORDS).items():
         if not (record.volumes and record.standby):
             continue
-        record_key, state_key = keys.standby_key(app), keys.failover_key(app)
-        stored = values.get(FailoverState, state_key) or FailoverState()
-        request, answer = (values.get(LeaseReport, keys.lease_report_key(host, app)) for host in record.hosts)
+        record_key, state_key = keys.STANDBY_RECORDS.of(app), keys.FAILOVERS.of(app)
+        stored = values.get(state_key) or FailoverState()
+        request, answer = (values.get(keys.LEASE_REPORTS.of(host, app)) for host in record.hosts)
         is_down = record.active not in inputs.workers or not inputs.workers[record.active].alive
         obstacle = _find_obstacle(app, record, inputs, is_down=is_down)
         state = next_state(_generation(record, stored, request), stored, request, is_down=is_down, obstacle=obstacle)
@@ -69,14 +70,14 @@ def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
             yield _promotion(app, record, answer, inputs)
 
 
-def reserving_standbys(records: Mapping[str, StandbyRecord], values: KvSnapshot) -> dict[str, StandbyRecord]:
+def reserving_standbys(records: Mapping[str, StandbyRecord], values: KvView) -> dict[str, StandbyRecord]:
     """Return the records for which placement reserves memory: all but those whose failed host has left an old copy."""
-    states = {app: values.get(FailoverState, keys.failover_key(app)) or FailoverState() for app in records}
+    states = {app: values.get(keys.FAILOVERS.of(app)) or FailoverState() for app in records}
     lost = {app for app, s in states.items() if s.generation == records[app].generation and s.obstacle and not s.in_sync}
     return {app: record for app, record in records.items() if app not in lost}
 
 
-def list_barriers(values: KvSnapshot, answering: Collection[str], offline: Collection[str]) -> dict[str, Barrier]:
+def list_barriers(values: KvView, answering: Collection[str], offline: Collection[str]) -> dict[str, Barrier]:
     """Return the barriers for the network table.
 
     Args:
@@ -89,14 +90,14 @@ def list_barriers(values: KvSnapshot, answering: Collection[str], offline: Colle
             holds_responses=not record.is_async,
             is_suspended=record.active in offline and not _is_takeover_expected(app, record, values),
         )
-        for app, record in values.below(StandbyRecord, keys.STANDBY_RECORDS).items()
+        for app, record in values.all(keys.STANDBY_RECORDS).items()
         if record.volumes and record.active in answering
     }
 
 
-def _is_takeover_expected(app: str, record: StandbyRecord, values: KvSnapshot) -> bool:
-    state = values.get(FailoverState, keys.failover_key(app)) or FailoverState()
-    answer = values.get(LeaseReport, keys.lease_report_key(record.standby, app))
+def _is_takeover_expected(app: str, record: StandbyRecord, values: KvView) -> bool:
+    state = values.get(keys.FAILOVERS.of(app)) or FailoverState()
+    answer = values.get(keys.LEASE_REPORTS.of(record.standby, app))
     is_answered = answer and (answer.generation, answer.round) == (state.generation, state.round)
     is_refused = answer and is_answered and answer.obstacle not in ("", STILL_HEARD)
     is_possible = record.standby and state.generation == record.generation and state.in_sync and not state.blocker
@@ -154,19 +155,19 @@ def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: Fai
         retains_copies=True,
         takeover=takeover,
     )
-    key = keys.standby_key(app)
-    operations = [_check(inputs.values, keys.failover_key(app)), _replace(key, promoted, inputs.values.index(key))]
+    key = keys.STANDBY_RECORDS.of(app)
+    operations = [_check(inputs.values, keys.FAILOVERS.of(app)), _replace(key, promoted, inputs.values.index(key))]
     for name in record.volumes:
         placement = inputs.placements[name]
         fenced = tuple(sorted({*placement.fenced, record.active} - {record.standby}))
         moved = volumes.VolumePlacement(host=record.standby, fenced=fenced)
-        operations.append(_replace(keys.volume_key(name), moved, placement.index))
+        operations.append(_replace(keys.VOLUMES.of(name), moved, placement.index))
     loss = takeover.describe_loss(f"since {format_utc(answer.equal_at)}")
     text = f"{record.standby} takes over {', '.join(record.volumes)} from {record.active}; {loss}"
     return FailoverStep(operations, (Event(kind=EventKind.PROMOTED, text=text, target=record.standby, app=app),))
 
 
-def _check(values: KvSnapshot, key: str) -> dict[str, Any]:
+def _check(values: KvView, key: str) -> dict[str, Any]:
     return {"Verb": "check-index", "Key": key, "Index": values.index(key)}
 
 

@@ -7,14 +7,14 @@ check-and-set, so only one of them succeeds. See docs/development/operations.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
-from ..common.consul import Consul, decode_entry, encode_value
+from ..common.consul import Consul, encode_value, read_prefix
 from ..protocol import keys
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.leadership import Event, EventKind
+from ..protocol.view import KvView
 from ..protocol.volumes import VolumePlacement
 from .election.lock import FencedLock
 
@@ -22,13 +22,12 @@ ReleasableHolds = Mapping[str, tuple[VolumePlacement, int]]  # volume -> its pla
 _MAX_RELEASES = 16  # per transaction, each with an event
 
 
-def read_releasable_holds(entries: Iterable[Mapping[str, Any]]) -> ReleasableHolds:
-    """Return the placements whose hold may be released, given the entries under `keys.VOLUMES`."""
-    stored = ((entry, try_from_data(VolumePlacement, decode_entry(entry))) for entry in entries)
+def read_releasable_holds(values: KvView) -> ReleasableHolds:
+    """Return the placements whose hold may be released, given a view of `keys.VOLUMES`."""
     return {
-        str(entry["Key"]).removeprefix(keys.VOLUMES): (placement, int(entry["ModifyIndex"]))
-        for entry, placement in stored
-        if placement and placement.host and placement.hold and placement.hold.releasable
+        name: (placement, values.index(keys.VOLUMES.of(name)))
+        for name, placement in values.all(keys.VOLUMES).items()
+        if placement.host and placement.hold and placement.hold.releasable
     }
 
 
@@ -41,13 +40,12 @@ def release_abandoned_holds(consul: Consul, lock: FencedLock, held: ReleasableHo
     if not held:
         return False
     # A watch could be older than the holds, and lack the lock of a command that has just started.
-    _, locks = consul.get(f"/v1/kv/{keys.APPLICATION_LOCKS}?recurse&consistent")
-    sessions = {entry.get("Session") for entry in locks or ()}
+    sessions = read_prefix(consul, keys.APPLICATION_LOCKS, consistent=True).application_lock_sessions()
     operations, events = [], []
     for name, (placement, index) in sorted(held.items()):
         if placement.hold and placement.hold.is_abandoned(sessions):
             value = encode_value(to_data(replace(placement, hold=None)))
-            operations.append({"Verb": "cas", "Key": keys.volume_key(name), "Value": value, "Index": index})
+            operations.append({"Verb": "cas", "Key": keys.VOLUMES.of(name), "Value": value, "Index": index})
             text = f"{name} stays on {placement.host} and is no longer held, because {placement.hold.command} has died"
             events.append(Event(kind=EventKind.HOLD_ENDED, text=text, target=placement.host))
     if operations:

@@ -10,26 +10,25 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from ..common.consul import decode_entry, encode_value
-from ..protocol import keys, volumes
-from ..protocol.codec import to_data, try_from_data
+from ..common.consul import encode_value
+from ..protocol import keys, naming, volumes
+from ..protocol.codec import to_data
 from ..protocol.spec import DesiredServices, ServiceSpec
+from ..protocol.view import KvView
 from .assignments import Assignments
 from .placement.model import Action, DesiredService, ObservedState, VolumePlacement
 
 Services = Mapping[str, DesiredService]
 
 
-def read_volume_placements(entries: Iterable[Mapping[str, Any]]) -> dict[str, VolumePlacement]:
+def read_volume_placements(values: KvView) -> dict[str, VolumePlacement]:
     """Return the placements by volume. An invalid entry has an unknown host, which neither starts nor stops anything."""
-    placements = {}
-    for entry in entries:
-        stored = try_from_data(volumes.VolumePlacement, decode_entry(entry)) or volumes.VolumePlacement()
-        name = str(entry["Key"]).removeprefix(keys.VOLUMES)
-        placements[name] = VolumePlacement(
-            stored.host, stored.hold.reason if stored.hold else None, int(entry["ModifyIndex"]), stored.fenced
+    return {
+        name: VolumePlacement(
+            stored.host, stored.hold.reason if stored.hold else None, values.index(keys.VOLUMES.of(name)), stored.fenced
         )
-    return placements
+        for name, stored in values.all(keys.VOLUMES).items()
+    }
 
 
 def fenced_services(
@@ -44,20 +43,18 @@ def fenced_services(
         for volume, placement in placements.items()
         for host in placement.fenced
         for name, spec in (published.services if published else {}).items()
-        if volume in spec.pinned_volumes and name not in map(keys.service_of, assignments.get(host, ()))
+        if volume in spec.pinned_volumes and name not in map(naming.service_of, assignments.get(host, ()))
     )
 
 
-def find_volume_copies(report_keys: Iterable[str], assignments: Assignments) -> dict[str, set[str]]:
+def find_volume_copies(markers: Iterable[tuple[str, ...]], assignments: Assignments) -> dict[str, set[str]]:
     """Return the hosts that have data of each volume, according to their markers and assignments.
 
     If a single-instance service uses the volume, only its host counts: other hosts have copies from before a move.
     """
     copies, exclusive = dict[str, set[str]](), dict[str, set[str]]()
-    for key in report_keys:
-        host, volume = keys.host_of(key), key.rpartition("/")[2]
-        if key == keys.volume_marker_key(host, volume):
-            copies.setdefault(volume, set()).add(host)
+    for host, volume in markers:
+        copies.setdefault(volume, set()).add(host)
     for host, specs in assignments.items():
         for spec in specs.values():
             for volume in spec.pinned_volumes:
@@ -81,7 +78,7 @@ def backfill_operations(observed: ObservedState, services: Services) -> list[dic
     hosts_by_volume: dict[str, set[str]] = {}
     for host, revisions in observed.assignments.items():
         for instance, revision in revisions.items():
-            name = keys.service_of(instance)
+            name = naming.service_of(instance)
             if name in services and services[name].revision == revision:
                 for volume in services[name].volumes:
                     hosts_by_volume.setdefault(volume, set()).add(host)
@@ -135,7 +132,7 @@ def limit_actions(
 
 
 def _placement_operation(volume: str, host: str, placement: VolumePlacement | None) -> dict[str, Any]:
-    key = keys.volume_key(volume)
+    key = keys.VOLUMES.of(volume)
     if placement is None:
         return {"Verb": "cas", "Key": key, "Value": encode_value(to_data(volumes.VolumePlacement(host=host))), "Index": 0}
     return {"Verb": "check-index", "Key": key, "Index": placement.index}

@@ -1,5 +1,6 @@
 """Define the KV keys and the messages that the operator and the agents exchange.
 
-`keys` has the keys, `codec` converts messages to and from JSON, and each other module has the messages of one subject.
+`keys` is the table of the keys, `view` decodes their values, and `codec` converts messages to and from JSON. Most other
+modules have the messages of one subject.
 Import from the modules directly: this file re-exports nothing, so that an agent loads only the types that it uses.
 """

@@ -98,7 +98,7 @@ class Notification(Extensible):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostFacts:
-    """What only a host itself can observe. Its alert agent writes it to `keys.host_facts_key`."""
+    """What only a host itself can observe. Its alert agent writes it to `keys.HOST_FACTS`."""
 
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)
     # Mount point -> percent used.

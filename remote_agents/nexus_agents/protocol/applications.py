@@ -4,9 +4,8 @@ Names are qualified once, after services.yml is parsed, so that placement, rollo
 application. A name in the default application is not changed.
 """
 
-from collections.abc import Mapping
-
-from .keys import APPLICATIONS
+from . import keys
+from .view import KvView
 
 DEFAULT_APP = "default"  # the application of a services.yml without `app`
 
@@ -21,7 +20,7 @@ def short_name(app: str, qualified: str) -> str:
     return qualified if app == DEFAULT_APP else qualified.removeprefix(f"{app}_")
 
 
-def environment_names(values: Mapping[str, object]) -> frozenset[str]:
-    """Return the applications that are environments, given decoded KV values by key. A corrupt record is not one."""
-    records = ((key, value) for key, value in values.items() if key.startswith(APPLICATIONS) and isinstance(value, dict))
-    return frozenset(key.removeprefix(APPLICATIONS) for key, record in records if record.get("environment"))
+def environment_names(values: KvView) -> frozenset[str]:
+    """Return the applications that are environments. No other field of their records needs to be valid."""
+    records = ((app, values.data(key)) for app, key in values.keys_of(keys.APPLICATIONS).items())
+    return frozenset(app for app, record in records if isinstance(record, dict) and record.get("environment"))

@@ -100,7 +100,7 @@ class ArchiveRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveReport:
-    """A worker writes it to `keys.archive_report_key`. It counts only while the worker holds the volume."""
+    """A worker writes it to `keys.ARCHIVE_REPORTS`. It counts only while the worker holds the volume."""
 
     at: float = field(default=0, metadata=TIMESTAMP)  # when the last attempt to ship WAL started
     failure: Failure | None = field(default=None, metadata=OPTIONAL)  # of that attempt
@@ -123,7 +123,7 @@ class ArchiveReport:
 class LostSegment:
     """A notice that the database server has deleted the WAL file named by `ArchiveReport.next_segment`.
 
-    The notice applies only while the report names that file. The scheduler writes the notice to `keys.lost_segment_key`,
+    The notice applies only while the report names that file. The scheduler writes the notice to `keys.LOST_SEGMENTS`,
     because an upload can wait for its destination for minutes.
     """
 

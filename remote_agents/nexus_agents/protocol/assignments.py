@@ -18,7 +18,7 @@ from .spec import ServiceSpec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assignment(TracksRejected):
-    """The instances of one worker, by `ServiceSpec.instance`. The primary writes it to `keys.assignment_key`.
+    """The instances of one worker, by `ServiceSpec.instance`. The primary writes it to `keys.ASSIGNMENTS`.
 
     A service in `rejected` has an unreadable spec. That is not an instruction to stop it.
     """
@@ -60,7 +60,7 @@ class AssignedRelease:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseAssignment(TracksRejected):
-    """The release commands of one worker, by service. The primary writes it to `keys.release_assignment_key`."""
+    """The release commands of one worker, by service. The primary writes it to `keys.RELEASE_ASSIGNMENTS`."""
 
     epoch: int
     releases: Mapping[str, AssignedRelease] = field(metadata=wire(skip_invalid=True))
@@ -68,7 +68,7 @@ class ReleaseAssignment(TracksRejected):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseRecord:
-    """A service's latest release. The primary writes it to `keys.release_key`; a deploy deletes a failed one to retry it."""
+    """A service's latest release. The primary writes it to `keys.RELEASES`; a deploy deletes a failed one to retry it."""
 
     revision: str = field(default="", metadata=LENIENT)
     run_id: str = field(default="", metadata=LENIENT)

@@ -9,15 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Protocol, TypeVar
 
 from . import keys
-from .archive import ArchiveReport, Gap, LostSegment
+from .archive import ArchiveReport, Gap
 from .backups import (
     CONSUL,
     BackupPolicies,
     BackupPolicy,
-    BackupReport,
     DrillRecord,
     DrillResult,
     Failure,
@@ -29,11 +27,9 @@ from .backups import (
     archive_name,
 )
 from .codec import StrEnum
-from .ownership import Ownership
 from .timing import format_duration
+from .view import KvView
 from .volumes import VolumePlacement
-
-T = TypeVar("T")
 
 _MIN_BACKUP_GRACE = 120.0  # seconds for a run and its confirmation, including a failover of the primary
 _MIN_DRILL_GRACE = 1800.0  # seconds; a drill may wait for other drills, and pull an image
@@ -50,12 +46,6 @@ _REASONS = {
     FailureReason.DAMAGED: "invalid data",
     FailureReason.INCOMPLETE: "the copy is incomplete",
 }
-
-
-class MessageReader(Protocol):
-    """Return the message at a KV key, or None if it is missing or invalid."""
-
-    def __call__(self, message_type: type[T], key: str, /) -> T | None: ...
 
 
 class BackupState(StrEnum):
@@ -228,14 +218,14 @@ class BackupHealth:
         return (*(r for volume in self.volumes.values() for r in volume.repositories), *self.cluster_state)
 
 
-def evaluate_backups(read: MessageReader, now: float) -> BackupHealth | None:
+def evaluate_backups(values: KvView, now: float) -> BackupHealth | None:
     """Evaluate the values below `keys.BACKUP_HEALTH_INPUTS` and `keys.VOLUMES`. Return None if backups are not enabled."""
-    policies = read(BackupPolicies, keys.BACKUP_POLICIES)
+    policies = values.get(keys.BACKUP_POLICIES)
     if policies is None:
         return None
-    volumes = {name: _volume_backups(read, name, policy, now) for name, policy in policies.volumes.items()}
-    volumes |= {entry.key: _without_policy(read, entry.key, policies) for entry in policies.rejected}
-    uploads = tuple(_consul_uploads(read, destination, policies.since, now) for destination in policies.destinations)
+    volumes = {name: _volume_backups(values, name, policy, now) for name, policy in policies.volumes.items()}
+    volumes |= {entry.key: _without_policy(values, entry.key, policies) for entry in policies.rejected}
+    uploads = tuple(_consul_uploads(values, destination, policies.since, now) for destination in policies.destinations)
     return BackupHealth(at=now, volumes=dict(sorted(volumes.items())), cluster_state=uploads)
 
 
@@ -244,12 +234,12 @@ def format_age(at: float | None, now: float) -> str:
     return "never" if at is None else f"{format_duration(now - at)} ago"
 
 
-def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now: float) -> VolumeBackups:
-    placement = read(VolumePlacement, keys.volume_key(volume))
-    report = read(BackupReport, keys.backup_report_key(placement.host, volume)) if placement and placement.host else None
+def _volume_backups(values: KvView, volume: str, policy: BackupPolicy, now: float) -> VolumeBackups:
+    placement = values.get_valid(keys.VOLUMES.of(volume))
+    report = values.get(keys.BACKUP_REPORTS.of(placement.host, volume)) if placement and placement.host else None
     repositories = []
     for destination in policy.destinations:
-        status = _status(read, volume, destination)
+        status = _status(values, volume, destination)
         result, newest = report.results.get(destination) if report else None, status.newest
         downtime = result.stopped_for if result else 0
         if result and newest and result.at < newest.at:  # for example, from before the volume moved away and back
@@ -268,21 +258,21 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
             )
         )
     if policy.continuous:
-        repositories += [_archive_health(read, volume, policy, placement, to, now) for to in policy.destinations]
-    drill = _drill_health(read, volume, policy, now, has_backup=any(repository.newest for repository in repositories))
+        repositories += [_archive_health(values, volume, policy, placement, to, now) for to in policy.destinations]
+    drill = _drill_health(values, volume, policy, now, has_backup=any(repository.newest for repository in repositories))
     return VolumeBackups(repositories=tuple(repositories), drill=drill)
 
 
 def _archive_health(
-    read: MessageReader, volume: str, policy: BackupPolicy, placement: VolumePlacement | None, destination: str, now: float
+    values: KvView, volume: str, policy: BackupPolicy, placement: VolumePlacement | None, destination: str, now: float
 ) -> RepositoryHealth:
     """Evaluate the health of a volume's continuous backup in one destination.
 
     Only a gap or a lasting failure counts, because a failed upload of WAL is retried, and a failover can interrupt a single
     base backup.
     """
-    status, host = _status(read, archive_name(volume), destination), placement.host if placement else ""
-    report = (read(ArchiveReport, keys.archive_report_key(host, volume, destination)) if host else None) or ArchiveReport()
+    status, host = _status(values, archive_name(volume), destination), placement.host if placement else ""
+    report = (values.get(keys.ARCHIVE_REPORTS.of(host, volume, destination)) if host else None) or ArchiveReport()
     complete_until, newest = max(status.shipped_at, status.idle_until), status.last_good
     if newest and newest.at == status.shipped_at:  # it still has all data
         newest = replace(newest, at=complete_until)
@@ -291,7 +281,7 @@ def _archive_health(
     is_lasting = status.failure is not None and (is_overdue or now - (status.failing_since or 0) > _MAX_WAL_WAIT)
     failure = failure or (status.failure if is_lasting else None)
     is_current = bool(report.shipped_until) and report.shipped_until >= status.shipped_at  # no other member has taken over
-    lost = read(LostSegment, keys.lost_segment_key(host, volume, destination)) if host else None
+    lost = values.get(keys.LOST_SEGMENTS.of(host, volume, destination)) if host else None
     has_open_gap = (lost and lost.name == report.next_segment) or (report.gap and not report.gap.end)
     if is_current and has_open_gap:
         failure = _gap_failure(failure or report.failure or report.base_failure)
@@ -317,8 +307,8 @@ def _gap_failure(cause: Failure | None) -> Failure:
     return Failure(reason=FailureReason.GAP, detail=f"{detail}; {_describe_cause(cause)}" if cause else detail)
 
 
-def _drill_health(read: MessageReader, volume: str, policy: BackupPolicy, now: float, *, has_backup: bool) -> DrillHealth:
-    records = [read(DrillRecord, keys.drill_record_key(name)) or DrillRecord() for name in policy.repository_names(volume)]
+def _drill_health(values: KvView, volume: str, policy: BackupPolicy, now: float, *, has_backup: bool) -> DrillHealth:
+    records = [values.get(keys.DRILL_RECORDS.of(name)) or DrillRecord() for name in policy.repository_names(volume)]
     dumps, archive = records[0], records[1] if policy.continuous else DrillRecord()
     passed = max((r.passed for r in records if r.passed), key=lambda result: result.at, default=None)
     skipped = (archive if archive.last or archive.skipped else dumps).skipped if policy.is_default_drill else None
@@ -335,18 +325,18 @@ def _drill_health(read: MessageReader, volume: str, policy: BackupPolicy, now: f
     )
 
 
-def _without_policy(read: MessageReader, volume: str, policies: BackupPolicies) -> VolumeBackups:
+def _without_policy(values: KvView, volume: str, policies: BackupPolicies) -> VolumeBackups:
     """Report an unreadable policy as a failure, because the volume's host cannot follow it either."""
     failure = Failure(detail="its schedule in Consul is invalid; deploy the services again")
     repositories = tuple(
-        RepositoryHealth(volume=volume, destination=name, newest=_status(read, volume, name).last_good, failure=failure)
+        RepositoryHealth(volume=volume, destination=name, newest=_status(values, volume, name).last_good, failure=failure)
         for name in policies.destinations
     )
     return VolumeBackups(repositories=repositories, drill=DrillHealth(volume=volume))
 
 
-def _consul_uploads(read: MessageReader, destination: str, since: float, now: float) -> RepositoryHealth:
-    status = _status(read, CONSUL, destination)
+def _consul_uploads(values: KvView, destination: str, since: float, now: float) -> RepositoryHealth:
+    status = _status(values, CONSUL, destination)
     # A cluster without services uploads nothing, so an attempt without a failure counts as a success.
     succeeded_at = (status.newest.at if status.newest else 0) if status.failure else status.checked_at
     return RepositoryHealth(
@@ -359,9 +349,9 @@ def _consul_uploads(read: MessageReader, destination: str, since: float, now: fl
     )
 
 
-def _status(read: MessageReader, volume: str, destination: str) -> RepositoryStatus:
-    status = read(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
-    if (ownership := read(Ownership, keys.OWNERSHIP)) and not ownership.is_owner:
+def _status(values: KvView, volume: str, destination: str) -> RepositoryStatus:
+    status = values.get(keys.REPOSITORY_STATUS.of(volume, destination)) or RepositoryStatus()
+    if (ownership := values.get(keys.OWNERSHIP)) and not ownership.is_owner:
         failure = Failure(reason=FailureReason.NOT_OWNER, detail=f"{ownership.describe()}; see nexus takeover")
         return replace(status, failure=failure, failing_since=None)
     return status

@@ -329,7 +329,7 @@ class BackupResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupReport:
-    """A worker writes it to `keys.backup_report_key`. It counts only while the worker holds the volume."""
+    """A worker writes it to `keys.BACKUP_REPORTS`. It counts only while the worker holds the volume."""
 
     results: Mapping[str, BackupResult] = field(default_factory=dict, metadata=_ENTRIES)  # by destination
     running_since: float | None = field(default=None, metadata=OPTIONAL)
@@ -337,7 +337,7 @@ class BackupReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrillAssignment:
-    """The primary writes it to `keys.drill_assignment_key`, and deletes it after the result or the `deadline`."""
+    """The primary writes it to `keys.DRILL_ASSIGNMENTS`, and deletes it after the result or the `deadline`."""
 
     id: str
     at: float = field(metadata=TIMESTAMP)
@@ -363,7 +363,7 @@ class DatabaseContents:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrillResult:
-    """A worker writes it to `keys.drill_report_key`. It counts only if it has the `id` of the worker's assignment."""
+    """A worker writes it to `keys.DRILL_REPORTS`. It counts only if it has the `id` of the worker's assignment."""
 
     id: str = field(default="", metadata=_TEXT)  # empty for a manual drill
     host: str = field(metadata=wire(clean=short_text))
@@ -378,7 +378,7 @@ class DrillResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrillRecord:
-    """The drills of a volume or an archive, under `keys.drill_record_key`. The operator records the manual ones."""
+    """The drills of a volume or an archive, under `keys.DRILL_RECORDS`. The operator records the manual ones."""
 
     last: DrillResult | None = None
     passed: DrillResult | None = None  # the last proven restore
@@ -444,7 +444,7 @@ class RepositoryAction(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepositoryRequest:
-    """The operator writes it to `keys.repository_request_key`. The primary answers in the `RepositoryStatus`."""
+    """The operator writes it to `keys.REPOSITORY_REQUESTS`. The primary answers in the `RepositoryStatus`."""
 
     id: str
     action: RepositoryAction
@@ -453,7 +453,7 @@ class RepositoryRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepositoryStatus:
-    """What the primary has observed in a repository, under `keys.repository_status_key`."""
+    """What the primary has observed in a repository, under `keys.REPOSITORY_STATUS`."""
 
     checked_at: float = field(default=0, metadata=TIMESTAMP)  # the last attempt; they are at most an hour apart
     newest: SnapshotInfo | None = None  # the last complete backup; a failure does not clear it

@@ -11,7 +11,7 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass
 from enum import Enum
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 import dacite
@@ -107,6 +107,15 @@ def try_decode(message_type: type[T], raw: bytes | str | None) -> T | None:
         return decode(message_type, raw)
     except ProtocolError:
         return None
+
+
+_decode_once: Callable[[Any, bytes], Any] = lru_cache(maxsize=64)(decode)
+
+
+def decode_cached(message_type: type[T], raw: bytes) -> T:
+    """Like `decode`, for an immutable message in a file that is read far more often than it changes."""
+    message: T = _decode_once(message_type, raw)
+    return message
 
 
 def parse_json(raw: bytes | str | None) -> Any:

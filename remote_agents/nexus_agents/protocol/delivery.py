@@ -12,14 +12,13 @@ from dataclasses import dataclass, field
 from . import capacity, keys
 from . import service_files as names
 from .applications import DEFAULT_APP
-from .codec import LENIENT, OPTIONAL, StrEnum, decode, short_text, try_decode, wire
+from .codec import LENIENT, OPTIONAL, StrEnum, short_text, wire
 from .images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
 from .network import ClusterHost
-from .routes import Route, RouteTable
-from .spec import DesiredServices, ServiceSpec, content_hash
-from .standby import StandbyRecord
+from .routes import Route
+from .spec import ServiceSpec, content_hash
 from .versions import VERSION_PREFIXES, ServiceVersions, parse_service_versions, with_current_settings
-from .volumes import VolumePlacement
+from .view import KvView
 
 # Both are on the mesh address. They are privileged, so that an unprivileged service cannot listen in their place.
 PEER_PORT = 874  # workers and load balancers serve images, sources and static files
@@ -106,7 +105,7 @@ class NeededArtifact:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostNeeds:
-    """What a host must have, current versions first. The primary writes it to `keys.delivery_needs_key`."""
+    """What a host must have, current versions first. The primary writes it to `keys.DELIVERY_NEEDS`."""
 
     epoch: int = 0  # of the primary that maintains it
     artifacts: tuple[NeededArtifact, ...] = ()
@@ -138,7 +137,7 @@ class Missing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeliveryReport:
-    """What a host has of its `HostNeeds`, by `Artifact.id`. Its delivery agent writes it to `keys.delivery_report_key`."""
+    """What a host has of its `HostNeeds`, by `Artifact.id`. Its delivery agent writes it to `keys.DELIVERY_REPORTS`."""
 
     present: tuple[str, ...] = ()
     missing: Mapping[str, Missing] = field(default_factory=dict)
@@ -163,29 +162,22 @@ class Catalog:
     standby_hosts: Mapping[str, str] = field(default_factory=dict)
 
 
-def parse_catalog(values: Mapping[str, bytes]) -> Catalog | None:
-    """Parse the KV values of CATALOG_INPUTS and of any standby records, by key.
+def parse_catalog(values: KvView) -> Catalog | None:
+    """Build the catalog from a view of CATALOG_INPUTS and of any standby records.
 
     Returns None if a spec is unreadable, or none was published.
     """
-    if (versions := parse_service_versions(values)) is None:
+    desired, versions = values.get(keys.DESIRED_SERVICES), parse_service_versions(values)
+    if desired is None or versions is None:
         return None
-    volume_hosts, logins, standby_hosts = {}, {}, {}
-    for key, value in values.items():
-        if key.startswith(keys.LOGINS) and (digest := try_decode(str, value)):
-            logins[f"{names.SERVICES_DIR}/{key.removeprefix(keys.LOGINS)}"] = digest
-        elif key.startswith(keys.VOLUMES) and (placement := try_decode(VolumePlacement, value)) and placement.host:
-            volume_hosts[key.removeprefix(keys.VOLUMES)] = placement.host
-        elif key.startswith(keys.STANDBY_RECORDS) and (record := try_decode(StandbyRecord, value)) and record.standby:
-            standby_hosts.update(dict.fromkeys(record.volumes, record.standby))
-    table = try_decode(RouteTable, values.get(keys.ROUTES))
+    table, standbys = values.get(keys.ROUTES), values.all(keys.STANDBY_RECORDS).values()
     return Catalog(
-        desired=decode(DesiredServices, values[keys.DESIRED_SERVICES]).services,
+        desired=desired.services,
         versions=versions,
         routes=table.routes if table else (),
-        volume_hosts=volume_hosts,
-        logins=logins,
-        standby_hosts=standby_hosts,
+        volume_hosts={name: placement.host for name, placement in values.all(keys.VOLUMES).items() if placement.host},
+        logins={f"{names.SERVICES_DIR}/{file}": digest for file, digest in values.all(keys.LOGINS).items() if digest},
+        standby_hosts={volume: record.standby for record in standbys if record.standby for volume in record.volumes},
     )
 
 

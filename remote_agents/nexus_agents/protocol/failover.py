@@ -36,7 +36,7 @@ _TEXT = wire(omit=True, lenient=True, clean=short_text)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailoverState:
-    """The primary's decision, under `keys.failover_key`. It applies only to the record with the same generation.
+    """The primary's decision, under `keys.FAILOVERS`. It applies only to the record with the same generation.
 
     Attributes:
         in_sync: Whether the active host is bound in this round. False releases the active host from the round.
@@ -56,7 +56,7 @@ class FailoverState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeaseReport:
-    """A host's report to the primary about a round, under `keys.lease_report_key`.
+    """A host's report to the primary about a round, under `keys.LEASE_REPORTS`.
 
     Attributes:
         wants_sync: From the active host: True requests to be recorded as in sync, and False requests to run alone.

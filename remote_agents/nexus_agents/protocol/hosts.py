@@ -51,7 +51,7 @@ class DrainPurpose(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drain(OperatorRequest):
-    """A request to empty a host. The operator writes it to `keys.drain_key`. A damaged value counts as `Drain()`."""
+    """A request to empty a host. The operator writes it to `keys.DRAINS`. A damaged value counts as `Drain()`."""
 
     allow_downtime: bool = field(default=False, metadata=LENIENT)
     # None: until the drain ends.
@@ -65,7 +65,7 @@ class Drain(OperatorRequest):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pause(OperatorRequest):
-    """A request to pause placement on a host or on `keys.ALL_HOSTS`. The operator writes it to `keys.pause_key`."""
+    """A request to pause placement on a host or on `keys.ALL_HOSTS`. The operator writes it to `keys.PAUSES`."""
 
     until: float = field(metadata=TIMESTAMP)
 

@@ -58,7 +58,7 @@ class PastRun:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobState:
-    """One job. The primary writes it to `keys.job_key`, in the same transaction as the run's assignment."""
+    """One job. The primary writes it to `keys.JOBS`, in the same transaction as the run's assignment."""
 
     schedule: Schedule | None = field(default=None, metadata=LENIENT)  # from which `next_due` was computed
     computed_at: float = 0.0

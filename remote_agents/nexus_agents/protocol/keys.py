@@ -1,216 +1,307 @@
-"""Name every key in Consul's KV store, and the names that services have in Consul and systemd.
+"""The table of the keys in Consul's KV store. `rows.Row` explains its columns, and `view.KvView` reads the values.
 
-A constant that ends in a slash is a prefix. This module imports nothing, so that it can be sent with a one-off script.
+A row has the key or its pattern, the type of the value, the writers, and what a restore does. A plain string that ends
+in a slash is the common prefix of several rows.
 """
+
+from __future__ import annotations
+
+from typing import Any
+
+from . import lazy
+from .rows import Family, Key, Restore, Row, Writer
 
 ROOT = "nexus/"
 
-PRIMARY_LOCK = "nexus/primary"  # leadership.PrimaryLock
-EPOCH = "nexus/epoch"  # an integer that each election increases
-HEARTBEAT = "nexus/heartbeat"  # leadership.Heartbeat
-PROMOTION = "nexus/promote"  # leadership.PromotionRequest
-EVENTS = "nexus/events/"  # leadership.Event
-OWNERSHIP = "nexus/ownership"  # ownership.Ownership
+# The election.
+PRIMARY_LOCK = Key("nexus/primary", lambda: lazy.leadership.PrimaryLock, Writer.ORCHESTRATOR, Restore.DELETE)
+EPOCH = Key("nexus/epoch", lambda: int, Writer.ORCHESTRATOR, Restore.CURRENT)  # each election or restore increases it
+HEARTBEAT = Key("nexus/heartbeat", lambda: lazy.leadership.Heartbeat, Writer.ORCHESTRATOR, Restore.DELETE)
+PROMOTION = Key(
+    "nexus/promote", lambda: lazy.leadership.PromotionRequest, Writer.OPERATOR | Writer.ORCHESTRATOR, Restore.DELETE
+)
+EVENTS = Family("nexus/events/{id}", lambda: lazy.leadership.Event, Writer.ORCHESTRATOR, Restore.ON_NEW_MANAGERS)
+OWNERSHIP = Key(
+    "nexus/ownership", lambda: lazy.ownership.Ownership, Writer.OPERATOR | Writer.BACKUP_MANAGER, Restore.CURRENT
+)
 
+# What a deploy publishes.
 DESIRED = "nexus/desired/"
-DESIRED_SERVICES = "nexus/desired/services"  # spec.DesiredServices
-DESIRED_HOSTS = "nexus/desired/hosts"  # network.DesiredHosts
-STOPS = "nexus/desired/stops/"  # hosts.OperatorRequest, by service
-FORMAT_0_HOSTS = "nexus/wanted/hosts"  # identifies a snapshot that is too old to restore
-PREVIOUS_VERSIONS = "nexus/previous-versions/"  # spec.ServiceSpec; written by the operator
+DESIRED_SERVICES = Key("nexus/desired/services", lambda: lazy.spec.DesiredServices, Writer.OPERATOR, Restore.SNAPSHOT)
+# It describes the machines and the mesh, which a restore does not change.
+DESIRED_HOSTS = Key("nexus/desired/hosts", lambda: lazy.network.DesiredHosts, Writer.OPERATOR, Restore.CURRENT)
 ROUTING = "nexus/services/"
-ROUTES = "nexus/services/routes"  # routes.RouteTable
+ROUTES = Key("nexus/services/routes", lambda: lazy.routes.RouteTable, Writer.OPERATOR, Restore.SNAPSHOT)
+APPLICATIONS = Family(
+    "nexus/applications/{app}", lambda: lazy.application_record.ApplicationRecord, Writer.OPERATOR, Restore.SNAPSHOT
+)
+# The spec that `service.rollback` restores.
+PREVIOUS_VERSIONS = Family(
+    "nexus/previous-versions/{service}", lambda: lazy.spec.ServiceSpec, Writer.OPERATOR, Restore.SNAPSHOT
+)
+# The digest of a registry login, by `APPLICATION/FILE`.
+LOGINS = Family("nexus/logins/{file...}", lambda: str, Writer.OPERATOR, Restore.IF_MISSING)
+# The chunks of encrypted secrets and files, which never change. Outside ROOT, which the agents on managers can read.
+SERVICE_FILES = Family("nexus-files/{chunk...}", lambda: str, Writer.OPERATOR, Restore.IF_MISSING)
 
-ASSIGNMENTS = "nexus/assignments/"  # assignments.Assignment and ReleaseAssignment
-RELEASES = "nexus/release/"  # assignments.ReleaseRecord
-APPROVED_VERSIONS = "nexus/approved/"  # spec.ServiceSpec: the newest version that no longer waits for other services
-ROLLOUTS = "nexus/rollouts/"  # rollouts.Rollout
-RESTART_REQUESTS = "nexus/restarts/"  # rollouts.RestartRequest
-REPLICA_COUNTS = "nexus/scale"  # service -> the autoscaler's replica count
-PLACEMENT_FAILURES = "nexus/placement-failures"  # service -> host -> assignments.PlacementFailure
-BLOCKED_SERVICES = "nexus/blocked-services"  # service -> why it cannot run, for display only
-STOP_STATUS = "nexus/stop-status"  # stops.StopStatus
-SHORTAGES = "nexus/shortages"  # service -> capacity.Shortage
-REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
-JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
-VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
-STANDBY = "nexus/standby/"
-STANDBY_RECORDS = "nexus/standby/records/"  # standby.StandbyRecord, by application
-FAILOVERS = "nexus/standby/failovers/"  # failover.FailoverState, by application
-STANDBY_REPORTS = "nexus/standby/reports/"  # standby.StandbyReport, by host and application
-STALE_REPORTS = "nexus/stale-reports"  # host -> the `at` of a report that its worker has stopped renewing
-ANONYMOUS_VOLUMES = "nexus/anonymous-volumes"  # service -> volumes.AnonymousVolumes
+# The operator's requests. A stop, a drain or a hold lasts until an operator ends it, even if its value is corrupt.
+STOPS = Family(
+    "nexus/desired/stops/{service}",
+    lambda: lazy.hosts.OperatorRequest,
+    Writer.OPERATOR,
+    Restore.ON_NEW_MANAGERS,
+    empty_if_corrupt=True,
+)
+HOST_REQUESTS = "nexus/hosts/"
+DRAINED, PAUSED = "drained", "paused"  # the last segment of their keys
+ALL_HOSTS = "all"  # in place of a host name in PAUSES; no host can have this name
+DRAINS = Family(
+    "nexus/hosts/{host}/drained", lambda: lazy.hosts.Drain, Writer.OPERATOR, Restore.ON_NEW_MANAGERS, empty_if_corrupt=True
+)
+# A corrupt pause is ignored, because it would never expire.
+PAUSES = Family("nexus/hosts/{host}/paused", lambda: lazy.hosts.Pause, Writer.OPERATOR, Restore.ON_NEW_MANAGERS)
+DRILL_HOLD = Key(
+    "nexus/drills/hold", lambda: lazy.monitoring.DrillHold, Writer.OPERATOR, Restore.CURRENT, empty_if_corrupt=True
+)
+RESTART_REQUESTS = Family(
+    "nexus/restarts/{service}", lambda: lazy.rollouts.RestartRequest, Writer.OPERATOR | Writer.ORCHESTRATOR, Restore.CURRENT
+)
 
-HOST_REQUESTS = "nexus/hosts/"  # hosts.Drain and Pause
-HOST_REQUEST_STATUS = "nexus/host-request-status"  # hosts.HostRequestStatus
-
+# The network.
 NETWORK = "nexus/network/"  # readable by all routers and balancers
-NETWORK_TABLE = "nexus/network/table"  # network.NetworkTable
-INSTANCE_HEALTH = "nexus/network/health/"  # network.HostHealth
-CONFIRMATIONS = "nexus/confirmed/"  # network.TableVersion
-RESPONSES = "nexus/responses/"  # responses.RecentResponses, by load balancer
-ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
+NETWORK_TABLE = Key("nexus/network/table", lambda: lazy.network.NetworkTable, Writer.ORCHESTRATOR, Restore.CURRENT)
+INSTANCE_HEALTH = Family(
+    "nexus/network/health/{host}", lambda: lazy.network.HostHealth, Writer.WORKER, Restore.CURRENT, deleted_with_host=True
+)
+ADDRESS_LEDGER = Key("nexus/addresses", lambda: lazy.network.AddressLedger, Writer.ORCHESTRATOR, Restore.CURRENT)
 
-DELIVERY = "nexus/delivery/"
-DELIVERY_NEEDS = "nexus/delivery/needs/"  # delivery.HostNeeds, by host
-DELIVERY_REPORTS = "nexus/delivery/reports/"  # delivery.DeliveryReport, by host
-LOGINS = "nexus/logins/"  # `APPLICATION/FILE` of a registry login -> its digest
+# Placement.
+ASSIGNMENTS = Family(
+    "nexus/assignments/{host}/services",
+    lambda: lazy.assignments.Assignment,
+    Writer.ORCHESTRATOR,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+RELEASE_ASSIGNMENTS = Family(
+    "nexus/assignments/{host}/releases",
+    lambda: lazy.assignments.ReleaseAssignment,
+    Writer.ORCHESTRATOR,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+RELEASES = Family(
+    "nexus/release/{service}",
+    lambda: lazy.assignments.ReleaseRecord,
+    Writer.ORCHESTRATOR | Writer.OPERATOR,
+    Restore.UNLESS_RUNNING,
+)
+# The newest version that no longer waits for other services. It exists only for jobs, and with `waits_for_others`.
+APPROVED_VERSIONS = Family(
+    "nexus/approved/{service}", lambda: lazy.spec.ServiceSpec, Writer.ORCHESTRATOR | Writer.OPERATOR, Restore.IF_MISSING
+)
+ROLLOUTS = Family(
+    "nexus/rollouts/{service}", lambda: lazy.rollouts.Rollout, Writer.ORCHESTRATOR | Writer.OPERATOR, Restore.CURRENT
+)
+JOBS = Family("nexus/jobs/{job}", lambda: lazy.jobs.JobState, Writer.ORCHESTRATOR, Restore.IF_MISSING, empty_if_corrupt=True)
+# Its presence requests an immediate run.
+JOB_RUN_REQUESTS = Family("nexus/jobs/{job}/run", lambda: object, Writer.OPERATOR, Restore.IF_MISSING)
+# A corrupt placement has an unknown host, which neither starts nor stops anything.
+VOLUMES = Family(
+    "nexus/volumes/{volume}",
+    lambda: lazy.volumes.VolumePlacement,
+    Writer.ORCHESTRATOR | Writer.OPERATOR,
+    Restore.IF_MISSING,
+    empty_if_corrupt=True,
+)
+# The autoscaler's counts, by service.
+REPLICA_COUNTS = Key("nexus/scale", lambda: dict[str, int], Writer.ORCHESTRATOR, Restore.SNAPSHOT)
+# By service and host.
+PLACEMENT_FAILURES = Key(
+    "nexus/placement-failures",
+    lambda: dict[str, dict[str, lazy.assignments.PlacementFailure]],
+    Writer.ORCHESTRATOR,
+    Restore.CURRENT,
+)
 
-ALERTS = "nexus/alerts/"
-ALERT_STATE = "nexus/alerts/state"  # alerts.AlertState
-ALERT_OUTBOX = "nexus/alerts/outbox/"  # alerts.Notification
-ALERT_HEARTBEAT = "nexus/alerts/outbox/heartbeat"  # alerts.Notification
-HOST_FACTS = "nexus/alerts/hosts/"  # alerts.HostFacts
-SILENCES = "nexus/alerts/silence/"  # alerts.Silence
+# The primary's notices. The mappings are by service, except STALE_REPORTS.
+# Why a service cannot run, for display only.
+BLOCKED_SERVICES = Key("nexus/blocked-services", lambda: dict[str, str], Writer.ORCHESTRATOR, Restore.CURRENT)
+SHORTAGES = Key("nexus/shortages", lambda: dict[str, lazy.capacity.Shortage], Writer.ORCHESTRATOR, Restore.CURRENT)
+ANONYMOUS_VOLUMES = Key(
+    "nexus/anonymous-volumes", lambda: dict[str, lazy.volumes.AnonymousVolumes], Writer.ORCHESTRATOR, Restore.CURRENT
+)
+STOP_STATUS = Key("nexus/stop-status", lambda: lazy.stops.StopStatus, Writer.ORCHESTRATOR, Restore.CURRENT)
+HOST_REQUEST_STATUS = Key(
+    "nexus/host-request-status", lambda: lazy.hosts.HostRequestStatus, Writer.ORCHESTRATOR, Restore.CURRENT
+)
+# By host, the `at` of a report that its worker has stopped renewing.
+STALE_REPORTS = Key("nexus/stale-reports", lambda: dict[str, float], Writer.ORCHESTRATOR, Restore.CURRENT)
 
+# What hosts report to the primary.
+REPORTS = Family(
+    "nexus/report/{host}/state", lambda: lazy.reports.WorkerReport, Writer.WORKER, Restore.CURRENT, deleted_with_host=True
+)
+# Its presence shows that the worker has stored data of the volume.
+VOLUME_MARKERS = Family(
+    "nexus/report/{host}/volumes/{volume}",
+    lambda: bool,
+    Writer.WORKER | Writer.OPERATOR,
+    Restore.IF_MISSING,
+    deleted_with_host=True,
+)
+# The version that a host's `router` or `balancer` agent has applied.
+CONFIRMATIONS = Family(
+    "nexus/confirmed/{host}/{agent}",
+    lambda: lazy.network.TableVersion,
+    Writer.ROUTER | Writer.BALANCER,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+
+# Backups. A repository is a volume, `backups.CONSUL` or an `archive_name`.
 BACKUPS = "nexus/backups/"
-BACKUP_POLICIES = "nexus/backups/policies"  # backups.BackupPolicies
-BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResult, and the messages of `archive`
-REPOSITORY_STATUS = "nexus/backups/status/"  # backups.RepositoryStatus
-DRILL_ASSIGNMENTS = "nexus/backups/assigned/"  # backups.DrillAssignment
-DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
-REPOSITORY_REQUESTS = "nexus/backups/requests/"  # backups.RepositoryRequest
-PENDING_RESTORES = "nexus/restores/"  # restores.PendingRestore
-REPOSITORY_LEDGERS = "nexus/ledgers/"  # used only by the backup manager; too large for the readers of BACKUPS
+BACKUP_POLICIES = Key(
+    "nexus/backups/policies", lambda: lazy.backups.BackupPolicies, Writer.OPERATOR, Restore.ON_NEW_MANAGERS
+)
+BACKUP_REPORTS = Family(
+    "nexus/backups/reports/{host}/{volume}/backup",
+    lambda: lazy.backups.BackupReport,
+    Writer.BACKUP,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+ARCHIVE_REPORTS = Family(
+    "nexus/backups/reports/{host}/{volume}/archive/{destination}",
+    lambda: lazy.archive.ArchiveReport,
+    Writer.BACKUP,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+LOST_SEGMENTS = Family(
+    "nexus/backups/reports/{host}/{volume}/lost-segment/{destination}",
+    lambda: lazy.archive.LostSegment,
+    Writer.BACKUP,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+DRILL_REPORTS = Family(
+    "nexus/backups/reports/{host}/{volume}/drill",
+    lambda: lazy.backups.DrillResult,
+    Writer.BACKUP,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+DRILL_ASSIGNMENTS = Family(
+    "nexus/backups/assigned/{host}/{volume}", lambda: lazy.backups.DrillAssignment, Writer.BACKUP_MANAGER, Restore.CURRENT
+)
+DRILL_RECORDS = Family(
+    "nexus/backups/drills/{repository}",
+    lambda: lazy.backups.DrillRecord,
+    Writer.BACKUP_MANAGER | Writer.OPERATOR,
+    Restore.ON_NEW_MANAGERS,
+)
+REPOSITORY_STATUS = Family(
+    "nexus/backups/status/{repository}/{destination}",
+    lambda: lazy.backups.RepositoryStatus,
+    Writer.BACKUP_MANAGER | Writer.OPERATOR,
+    Restore.CURRENT,
+)
+REPOSITORY_REQUESTS = Family(
+    "nexus/backups/requests/{repository}/{destination}",
+    lambda: lazy.backups.RepositoryRequest,
+    Writer.OPERATOR,
+    Restore.CURRENT,
+)
+# Outside BACKUPS, because it is too large for the readers of that prefix.
+REPOSITORY_LEDGERS = Family(
+    "nexus/ledgers/{repository}/{destination}", lambda: lazy.ledgers.Ledger, Writer.BACKUP_MANAGER, Restore.CURRENT
+)
 BACKUP_HEALTH_INPUTS = (OWNERSHIP, BACKUP_POLICIES, BACKUP_REPORTS, REPOSITORY_STATUS, DRILL_RECORDS)
 
-DNS_STATUS = "nexus/dns"  # dns.DnsStatus
+# Standby volumes.
+STANDBY = "nexus/standby/"
+STANDBY_RECORDS = Family(
+    "nexus/standby/records/{app}", lambda: lazy.standby.StandbyRecord, Writer.OPERATOR | Writer.ORCHESTRATOR, Restore.CURRENT
+)
+FAILOVERS = Family(
+    "nexus/standby/failovers/{app}", lambda: lazy.failover.FailoverState, Writer.ORCHESTRATOR, Restore.CURRENT
+)
+STANDBY_REPORTS = Family(
+    "nexus/standby/reports/{host}/{app}",
+    lambda: lazy.standby.StandbyReport,
+    Writer.WORKER,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+LEASE_REPORTS = Family(
+    "nexus/standby/reports/{host}/{app}/lease",
+    lambda: lazy.failover.LeaseReport,
+    Writer.WORKER,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+SALVAGE_REPORTS = Family(
+    "nexus/standby/reports/{host}/{app}/salvage",
+    lambda: lazy.salvage.SalvageReport,
+    Writer.WORKER,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
 
-METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
-DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
-APPLICATIONS = "nexus/applications/"  # the last deploy of each application; see applications.environment_names
-APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
+# Monitoring.
+ALERTS = "nexus/alerts/"
+ALERT_STATE = Key("nexus/alerts/state", lambda: lazy.alerts.AlertState, Writer.ALERTS, Restore.CURRENT)
+ALERT_OUTBOX = Family(
+    "nexus/alerts/outbox/{id...}", lambda: lazy.alerts.Notification, Writer.ALERTS | Writer.OPERATOR, Restore.CURRENT
+)
+ALERT_HEARTBEAT = Key("nexus/alerts/outbox/heartbeat", lambda: lazy.alerts.Notification, Writer.ALERTS, Restore.CURRENT)
+HOST_FACTS = Family("nexus/alerts/hosts/{host}", lambda: lazy.alerts.HostFacts, Writer.ALERTS, Restore.CURRENT)
+SILENCES = Family("nexus/alerts/silence/{name...}", lambda: lazy.alerts.Silence, Writer.OPERATOR, Restore.CURRENT)
+METRICS = Family(
+    "nexus/metrics/{host}", lambda: lazy.monitoring.MetricsHistory, Writer.METRICS, Restore.CURRENT, deleted_with_host=True
+)
 
-# Used only by the operator.
-AUDIT = "nexus/audit/"
-ROLLING_OPERATIONS = "nexus/rolling-operations/"
-UNDONE_RELEASES = "nexus/undone-releases/"  # restores.UndoneRelease, by service
+# Delivery. The primary deletes the needs of a removed host.
+DELIVERY = "nexus/delivery/"
+DELIVERY_NEEDS = Family("nexus/delivery/needs/{host}", lambda: lazy.delivery.HostNeeds, Writer.ORCHESTRATOR, Restore.CURRENT)
+DELIVERY_REPORTS = Family(
+    "nexus/delivery/reports/{host}",
+    lambda: lazy.delivery.DeliveryReport,
+    Writer.DELIVERY,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
 
-# Written by the operator, and read by the file service.
-SERVICE_FILES = "nexus-files/"  # encrypted secrets and files; outside ROOT, which the agents on managers can read
+# Public traffic.
+RESPONSES = Family(
+    "nexus/responses/{host}",
+    lambda: lazy.responses.RecentResponses,
+    Writer.BALANCER,
+    Restore.CURRENT,
+    deleted_with_host=True,
+)
+DNS_STATUS = Key("nexus/dns", lambda: lazy.dns.DnsStatus, Writer.RECORDS, Restore.CURRENT)
 
-# The last segment of a key.
-DRAINED = "drained"
-PAUSED = "paused"
-ASSIGNMENT_SUFFIX = "/services"
-REPORT_SUFFIX = "/state"
-JOB_RUN_SUFFIX = "/run"
+# The records of the operator's commands.
+APPLICATION_LOCKS = Family("nexus/application-locks/{app}", lambda: lazy.locks.LockHolder, Writer.OPERATOR, Restore.CURRENT)
+PENDING_RESTORES = Family("nexus/restores/{volume}", lambda: lazy.restores.PendingRestore, Writer.OPERATOR, Restore.CURRENT)
+UNDONE_RELEASES = Family(
+    "nexus/undone-releases/{service}",
+    lambda: lazy.restores.UndoneRelease,
+    Writer.OPERATOR,
+    Restore.ON_NEW_MANAGERS,
+    empty_if_corrupt=True,
+)
+# These two are plain JSON, which `parse_record` and `parse_rolling_state` convert.
+AUDIT = Family[Any]("nexus/audit/{id}", lambda: object, Writer.OPERATOR, Restore.ON_NEW_MANAGERS)
+ROLLING_OPERATIONS = Family[Any](
+    "nexus/rolling-operations/{command...}", lambda: object, Writer.OPERATOR, Restore.ON_NEW_MANAGERS
+)
 
-ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have this name
+FORMAT_0_HOSTS = "nexus/wanted/hosts"  # no longer written; it identifies a snapshot that is too old to restore
 
-# Names in Consul's catalog.
-ORCHESTRATOR_SERVICE = "nexus-orchestrator"
-ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
-CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
-RELEASE_UNIT_PREFIX = "nexus-release-"
-SERVICES_SLICE = "nexus.slice"  # the systemd slice of all instances
-BACKUPS_SLICE = "nexus_backups.slice"  # a hyphen would nest it in SERVICES_SLICE, under that slice's memory limit
-INSTANCE_PREFIX = "nexus-svc-"
-
-
-def assignments_prefix(host: str) -> str:
-    """Return the prefix of both of a worker's assignment keys."""
-    return f"{ASSIGNMENTS}{host}/"
-
-
-def assignment_key(host: str) -> str:
-    """Return the key of a worker's `Assignment`."""
-    return f"{ASSIGNMENTS}{host}{ASSIGNMENT_SUFFIX}"
-
-
-def release_assignment_key(host: str) -> str:
-    """Return the key of a worker's `ReleaseAssignment`."""
-    return f"{ASSIGNMENTS}{host}/releases"
-
-
-def reports_prefix(host: str) -> str:
-    """Return the prefix of a worker's report and volume markers."""
-    return f"{REPORTS}{host}/"
-
-
-def report_key(host: str) -> str:
-    """Return the key of a worker's `WorkerReport`."""
-    return f"{REPORTS}{host}{REPORT_SUFFIX}"
-
-
-def volume_marker_key(host: str, volume: str) -> str:
-    """Return the key that a worker sets to `true` once it has stored data of the volume."""
-    return f"{REPORTS}{host}/volumes/{volume}"
-
-
-def previous_version_key(service: str) -> str:
-    """Return the key of the spec that `service.rollback` restores."""
-    return PREVIOUS_VERSIONS + service
-
-
-def approved_version_key(service: str) -> str:
-    """Return the key of a service's approved `ServiceSpec`. It exists only for jobs, and with `waits_for_others`."""
-    return APPROVED_VERSIONS + service
-
-
-def rollout_key(service: str) -> str:
-    """Return the key of a service's `Rollout`."""
-    return ROLLOUTS + service
-
-
-def restart_request_key(service: str) -> str:
-    """Return the key of a service's `RestartRequest`."""
-    return RESTART_REQUESTS + service
-
-
-def release_key(service: str) -> str:
-    """Return the key of a service's `ReleaseRecord`."""
-    return RELEASES + service
-
-
-def volume_key(volume: str) -> str:
-    """Return the key of a volume's `VolumePlacement`."""
-    return VOLUMES + volume
-
-
-def standby_key(app: str) -> str:
-    """Return the key of an application's `StandbyRecord`."""
-    return STANDBY_RECORDS + app
-
-
-def standby_report_key(host: str, app: str) -> str:
-    """Return the key of an active host's `StandbyReport`. An empty `app` gives the prefix of all the host's reports."""
-    return f"{STANDBY_REPORTS}{host}/{app}"
-
-
-def lease_report_key(host: str, app: str) -> str:
-    """Return the key of a host's `LeaseReport`."""
-    return f"{standby_report_key(host, app)}/lease"
-
-
-def salvage_report_key(host: str, app: str) -> str:
-    """Return the key of a host's `SalvageReport`."""
-    return f"{standby_report_key(host, app)}/salvage"
-
-
-def failover_key(app: str) -> str:
-    """Return the key of an application's `FailoverState`."""
-    return FAILOVERS + app
-
-
-def job_key(job: str) -> str:
-    """Return the key of a job's `JobState`."""
-    return JOBS + job
-
-
-def job_run_request_key(job: str) -> str:
-    """Return the key whose presence requests an immediate run."""
-    return JOBS + job + JOB_RUN_SUFFIX
-
-
-def drain_key(host: str) -> str:
-    """Return the key of a host's `Drain`."""
-    return f"{HOST_REQUESTS}{host}/{DRAINED}"
-
-
-def pause_key(host: str) -> str:
-    """Return the key of a host's `Pause`. ALL_HOSTS selects the whole cluster."""
-    return f"{HOST_REQUESTS}{host}/{PAUSED}"
+ROWS: tuple[Row[Any], ...] = tuple(value for value in list(globals().values()) if isinstance(value, Row))
 
 
 def events_prefix(epoch: int) -> str:
@@ -223,132 +314,16 @@ def event_key(epoch: int, number: int) -> str:
     return f"{events_prefix(epoch)}{number:08d}"
 
 
-def delivery_needs_key(host: str) -> str:
-    """Return the key of a host's `HostNeeds`."""
-    return DELIVERY_NEEDS + host
+def restore_rule(key: str) -> Restore:
+    """Return what a restore does with any key, including a user's own and one that only another release knows."""
+    families = [row for row in ROWS if isinstance(row, Family) and key.startswith(row)]
+    matching = [row for row in ROWS if key.startswith(row) and (row.parse(key) if isinstance(row, Family) else row == key)]
+    if rows := matching or families:
+        return rows[0].restore
+    return Restore.SNAPSHOT if key.startswith((DESIRED, ROUTING)) or not key.startswith(ROOT) else Restore.CURRENT
 
 
-def delivery_report_key(host: str) -> str:
-    """Return the key of a host's `DeliveryReport`."""
-    return DELIVERY_REPORTS + host
-
-
-def host_facts_key(host: str) -> str:
-    """Return the key of a host's `HostFacts`."""
-    return HOST_FACTS + host
-
-
-def metrics_key(host: str) -> str:
-    """Return the key of a host's `MetricsHistory`."""
-    return METRICS + host
-
-
-def backup_reports_prefix(host: str) -> str:
-    """Return the prefix of a worker's backup reports and drill results."""
-    return f"{BACKUP_REPORTS}{host}/"
-
-
-def backup_report_key(host: str, volume: str) -> str:
-    """Return the key of a worker's `BackupReport`."""
-    return f"{BACKUP_REPORTS}{host}/{volume}/backup"
-
-
-def archive_report_key(host: str, volume: str, destination: str) -> str:
-    """Return the key of a worker's `ArchiveReport`."""
-    return f"{BACKUP_REPORTS}{host}/{volume}/archive/{destination}"
-
-
-def lost_segment_key(host: str, volume: str, destination: str) -> str:
-    """Return the key of a worker's `LostSegment`."""
-    return f"{BACKUP_REPORTS}{host}/{volume}/lost-segment/{destination}"
-
-
-def drill_report_key(host: str, volume: str) -> str:
-    """Return the key of a worker's `DrillResult`."""
-    return f"{BACKUP_REPORTS}{host}/{volume}/drill"
-
-
-def drill_assignments_prefix(host: str) -> str:
-    """Return the prefix of a worker's restore drills."""
-    return f"{DRILL_ASSIGNMENTS}{host}/"
-
-
-def drill_assignment_key(host: str, volume: str) -> str:
-    """Return the key of a worker's `DrillAssignment`."""
-    return f"{DRILL_ASSIGNMENTS}{host}/{volume}"
-
-
-def drill_record_key(volume: str) -> str:
-    """Return the key of a volume's `DrillRecord`."""
-    return DRILL_RECORDS + volume
-
-
-def pending_restore_key(volume: str) -> str:
-    """Return the key of a volume's `PendingRestore`."""
-    return PENDING_RESTORES + volume
-
-
-def repository_status_key(volume: str, destination: str) -> str:
-    """Return the key of a `RepositoryStatus`. The volume can be `backups.CONSUL` or an `archive_name`."""
-    return f"{REPOSITORY_STATUS}{volume}/{destination}"
-
-
-def repository_request_key(volume: str, destination: str) -> str:
-    """Return the key of a `RepositoryRequest`."""
-    return f"{REPOSITORY_REQUESTS}{volume}/{destination}"
-
-
-def repository_ledger_key(volume: str, destination: str) -> str:
-    """Return the key that lists the snapshots that the primary has seen in a repository."""
-    return f"{REPOSITORY_LEDGERS}{volume}/{destination}"
-
-
-def host_of(key: str) -> str:
-    """Return the host in a key below ASSIGNMENTS, REPORTS or HOST_REQUESTS."""
-    return key.split("/")[2]
-
-
-def health_key(host: str) -> str:
-    """Return the key of a worker's `HostHealth`."""
-    return INSTANCE_HEALTH + host
-
-
-def confirmation_key(host: str, agent: str) -> str:
-    """Return the key of the `TableVersion` that a host's `router` or `balancer` agent has applied."""
-    return f"{CONFIRMATIONS}{host}/{agent}"
-
-
-def instance_name(service: str, slot: int) -> str:
-    """Return the name that identifies an instance on its host: `web` for slot 1, then `web.2`, `web.3` and so on."""
-    return service if slot == 1 else f"{service}.{slot}"
-
-
-def instance_place(host: str, slot: int) -> str:
-    """Return the name of an instance among those of its service, for the operator: `w1` for slot 1, then `w1/2`."""
-    return host if slot == 1 else f"{host}/{slot}"
-
-
-def service_of(instance: str) -> str:
-    """Return the service of an instance or a one-off run. A service's name contains no dot."""
-    return instance.partition(".")[0]
-
-
-def slot_of(instance: str) -> int:
-    """Return the slot in an instance's name, or 1 if it has none."""
-    suffix = instance.partition(".")[2]
-    return int(suffix) if suffix.isdecimal() else 1
-
-
-def release_unit(service: str) -> str:
-    """Return the name of the systemd unit that runs a service's release command."""
-    return f"{RELEASE_UNIT_PREFIX}{service}.service"
-
-
-def instance_id(instance: str) -> str:
-    """Return the name of an instance's container and state directory."""
-    return INSTANCE_PREFIX + instance
-
-
-def unit_name(instance: str) -> str:
-    """Return an instance's systemd unit."""
-    return f"{instance_id(instance)}.service"
+def keys_deleted_with(host: str) -> list[str]:
+    """Return the keys that `host.remove` deletes, in the order of the table. Those that end in a slash are prefixes."""
+    rows = (row for row in ROWS if isinstance(row, Family) and row.deleted_with_host)
+    return list(dict.fromkeys(row.of(host) if row.pattern == row + "{host}" else row.prefix(host) for row in rows))

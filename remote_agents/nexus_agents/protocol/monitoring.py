@@ -31,7 +31,7 @@ class ConsulAccess(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MetricsHistory:
-    """One day of a host's metrics, oldest first, with None for gaps. Its metrics agent writes it to `keys.metrics_key`."""
+    """One day of a host's metrics, oldest first, with None for gaps. Its metrics agent writes it to `keys.METRICS`."""
 
     at: float = field(metadata=TIMESTAMP)  # Unix seconds of the last point
     step: int  # seconds between points

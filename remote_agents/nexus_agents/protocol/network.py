@@ -71,7 +71,7 @@ class ClusterHost:
 
     @property
     def confirming_agents(self) -> tuple[str, ...]:
-        """Its agents that apply the network table; see `keys.confirmation_key`."""
+        """Its agents that apply the network table; see `keys.CONFIRMATIONS`."""
         if "loadbalancer" in self.roles:
             return ("router", "balancer")
         return ("router",) if "worker" in self.roles else ()
@@ -92,7 +92,7 @@ class DesiredHosts:
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class TableVersion:
-    """The version of a `NetworkTable`. An agent writes the one that it has applied to `keys.confirmation_key`."""
+    """The version of a `NetworkTable`. An agent writes the one that it has applied to `keys.CONFIRMATIONS`."""
 
     epoch: int = 0
     serial: int = 0
@@ -114,7 +114,7 @@ class Endpoint:
     """The location of one instance or job run."""
 
     host: str
-    instance: str  # see `keys.instance_name`
+    instance: str  # see `naming.instance_name`
     revision: str  # while an instance is replaced in place, the table has an endpoint for each of its revisions
     address: str  # its own, or its host's mesh address with `host_network`
     port: int | None = field(default=None, metadata=OPTIONAL)  # the service's main port, as clients specify it
@@ -200,7 +200,7 @@ class InstanceHealth:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostHealth:
-    """A worker's started instances by name, except those that it is about to stop. Stored at `keys.health_key`.
+    """A worker's started instances by name, except those that it is about to stop. Stored at `keys.INSTANCE_HEALTH`.
 
     Unlike the worker's report, other hosts can read it, so it contains no output of services.
     """

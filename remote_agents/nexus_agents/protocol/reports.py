@@ -136,7 +136,7 @@ class ReleaseReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerReport:
-    """The state of one worker, which writes it to `keys.report_key`. `services` is keyed by instance name.
+    """The state of one worker, which writes it to `keys.REPORTS`. `services` is keyed by instance name.
 
     A primary of Nexus Ops 0.7 allows a takeover only if `enforces_leases` is true. `has_barrier` is false in the reports of
     that release, which cannot confirm writes.

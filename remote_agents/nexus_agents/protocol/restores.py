@@ -57,7 +57,7 @@ class DrillRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingRestore:
-    """An unfinished `volume.restore`, under `keys.pending_restore_key`. Only operators use it, and it has no secrets."""
+    """An unfinished `volume.restore`, under `keys.PENDING_RESTORES`. Only operators use it, and it has no secrets."""
 
     options: tuple[str, ...]  # --at, --host and --from, as they were typed
     at: float  # Unix seconds; when it was last written

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from .codec import LENIENT, LENIENT_TIMESTAMP, OPTIONAL, StrEnum, short_text, wire
 from .images import LOCAL_IMAGE_REGISTRY
-from .keys import service_of
+from .naming import service_of
 from .spec import HealthCheck, ServiceSpec
 
 HEALTHY_DEADLINE = 60.0  # seconds for a started instance to pass its check, unless its start_period is longer
@@ -68,7 +68,7 @@ class RolloutFailure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollout:
-    """An update to `revision`. The primary writes it to `keys.rollout_key`, no later than that revision's first assignment.
+    """An update to `revision`. The primary writes it to `keys.ROLLOUTS`, no later than that revision's first assignment.
 
     To try a failed revision again, a deploy replaces the record with `retried()`. Deleting it could lose `previous`.
     """
@@ -143,7 +143,7 @@ def running_spec(desired: ServiceSpec, record: Rollout | None) -> ServiceSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestartRequest:
-    """Replace every instance whose `restart_id` differs. The operator writes it to `keys.restart_request_key`.
+    """Replace every instance whose `restart_id` differs. The operator writes it to `keys.RESTART_REQUESTS`.
 
     The primary deletes it when the restart is complete. If a replacement fails, the primary sets `failure`, which ends the
     restart, and deletes the request a while later. The operator can delete it to cancel the restart.

@@ -5,12 +5,13 @@ After a takeover or a promotion, they exist only in that host's old copy, until 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from . import keys
 from .codec import OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
+from .view import KvView
 from .volumes import VOLUME_NAME
 
 REPORT_INTERVAL = 60.0  # seconds between reports while a host has stranded files
@@ -99,7 +100,7 @@ class StrandedCopy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SalvageReport:
-    """A host's old copies with stranded files at the Unix time `at`, under `keys.salvage_report_key`."""
+    """A host's old copies with stranded files at the Unix time `at`, under `keys.SALVAGE_REPORTS`."""
 
     at: float = field(metadata=TIMESTAMP)
     copies: tuple[StrandedCopy, ...] = ()
@@ -116,14 +117,11 @@ def count_files(host: str, files: Iterable[StrandedFile]) -> tuple[StrandedCopy,
     )
 
 
-def read_stranded_copies(
-    app: str, volumes: Collection[str], stored_keys: Iterable[str], read: Callable[[type[Any], str], Any], now: float
-) -> tuple[StrandedCopy, ...]:
-    """Return the old copies of these volumes that have stranded files. See `standby.evaluate_standbys` for the arguments."""
+def read_stranded_copies(app: str, volumes: Collection[str], values: KvView, now: float) -> tuple[StrandedCopy, ...]:
+    """Return the old copies of these volumes that have stranded files. `now` is in Unix seconds."""
     copies: list[StrandedCopy] = []
-    for key in sorted(key for key in stored_keys if key.startswith(keys.STANDBY_REPORTS)):
-        host = key.removeprefix(keys.STANDBY_REPORTS).partition("/")[0]
-        report = read(SalvageReport, key) if key == keys.salvage_report_key(host, app) else None
+    for host, reported_app in keys.SALVAGE_REPORTS.names_in(values):
+        report = values.get(keys.SALVAGE_REPORTS.of(host, app)) if reported_app == app else None
         if report and now - report.at < REPORT_LIFETIME:
             copies += (copy for copy in report.copies if copy.host == host and copy.volume in volumes)
     return tuple(copies)

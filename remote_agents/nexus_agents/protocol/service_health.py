@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from . import keys
+from . import naming
 from .assignments import Assignment
 from .codec import StrEnum
 from .jobs import JobResult, PastRun
@@ -27,7 +27,7 @@ class AssignedInstance:
     """An instance that the primary has assigned to a host, with the last report of its worker.
 
     Attributes:
-        name: Its name on the host; see `keys.instance_name`.
+        name: Its name on the host; see `naming.instance_name`.
         spec: The assigned version, or None if it is unreadable.
         report: The default report if the worker has never reported it.
         host_down: Whether its host has failed or left in Consul.
@@ -72,7 +72,7 @@ def assigned_instances(
     instances: dict[str, list[AssignedInstance]] = {}
     for host, assignment in sorted(assignments.items()):
         reported = reports[host].services if host in reports else {}
-        for name in sorted({*assignment.services, *(entry.key for entry in assignment.rejected)}, key=keys.slot_of):
+        for name in sorted({*assignment.services, *(entry.key for entry in assignment.rejected)}, key=naming.slot_of):
             instance = AssignedInstance(
                 host=host,
                 name=name,
@@ -81,7 +81,7 @@ def assigned_instances(
                 host_down=host not in live_hosts,
                 is_stale=host in stale,
             )
-            instances.setdefault(keys.service_of(name), []).append(instance)
+            instances.setdefault(naming.service_of(name), []).append(instance)
     return instances
 
 

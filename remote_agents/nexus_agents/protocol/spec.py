@@ -17,7 +17,7 @@ from .codec import (
     to_data,
     wire,
 )
-from .keys import instance_name
+from .naming import instance_name
 
 DEFAULT_JOB_TIMEOUT = 3600.0  # seconds
 DEFAULT_RELEASE_TIMEOUT = 300.0  # seconds

@@ -7,17 +7,16 @@ docs/development/standby.md describes the protocol.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from . import keys
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
-from .failover import FailoverState, LeaseReport
-from .network import NetworkTable
 from .salvage import StrandedCopy, read_stranded_copies
 from .takeover import Obstacle
 from .timing import format_duration
+from .view import KvView
 from .volumes import VOLUME_NAME
 
 STANDBY_PORT = 876  # on each worker's mesh address; privileged, like the other ports of the agents
@@ -33,7 +32,6 @@ BEHIND_AFTER = 30.0  # seconds; an older copy is reported as behind
 SLOW_AFTER = 60.0  # seconds; a copy that is too slow for longer is a problem
 REPORT_INTERVAL = 30.0  # seconds between reports while nothing changes
 MIN_IMAGE_SIZE = 512 << 20  # bytes
-Reader = Callable[[type[Any], str], Any]
 _MAX_RESERVE = 1 << 30  # bytes
 _MAX_IMAGE_RESERVE = 10 << 30  # bytes
 _COUNTER = wire(clean=within(0, 2**53))
@@ -90,7 +88,7 @@ class Takeover:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StandbyRecord:
-    """The hosts of an application's standby volumes, under `keys.standby_key`. Each write is a compare-and-set.
+    """The hosts of an application's standby volumes, under `keys.STANDBY_RECORDS`. Each write is a compare-and-set.
 
     The record is never deleted, because its generation must not restart. Each host stores the record, and ignores a
     record with a lower generation.
@@ -172,7 +170,7 @@ class ImageState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StandbyReport:
-    """The active host's report on its standby, under `keys.standby_report_key`. Times are Unix seconds.
+    """The active host's report on its standby, under `keys.STANDBY_REPORTS`. Times are Unix seconds.
 
     Attributes:
         equal_at: When the standby's copy was last known to equal the volumes. 0 if that standby has never had a copy.
@@ -296,32 +294,28 @@ def evaluate_standby(app: str, record: StandbyRecord, report: StandbyReport | No
     )
 
 
-def evaluate_standbys(stored_keys: Collection[str], read: Reader, now: float) -> tuple[StandbyHealth, ...]:
+def evaluate_standbys(values: KvView, now: float) -> tuple[StandbyHealth, ...]:
     """Return the health of each application that has standby volumes.
 
-    Args:
-        stored_keys: Consul keys, which must include all keys under `keys.STANDBY`.
-        read: Takes a message type and a key. Returns the message, or None if the value is missing or corrupt.
-            Without `keys.NETWORK_TABLE`, no application has a barrier.
+    `values` must have the keys under `keys.STANDBY`. Without `keys.NETWORK_TABLE`, no application has a barrier.
     """
-    apps = sorted(key.removeprefix(keys.STANDBY_RECORDS) for key in stored_keys if key.startswith(keys.STANDBY_RECORDS))
-    records = ((app, read(StandbyRecord, keys.standby_key(app))) for app in apps)
-    found = (_read_standby(app, record, read, now) for app, record in records if record and record.volumes)
-    return tuple(replace(s, stranded=read_stranded_copies(s.app, s.record.volumes, stored_keys, read, now)) for s in found)
+    records = values.all(keys.STANDBY_RECORDS)
+    found = (_read_standby(app, record, values, now) for app, record in records.items() if record.volumes)
+    return tuple(replace(s, stranded=read_stranded_copies(s.app, s.record.volumes, values, now)) for s in found)
 
 
-def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> StandbyHealth:
-    report = read(StandbyReport, keys.standby_report_key(record.active, app))
-    barrier = table.barriers.get(app) if (table := read(NetworkTable, keys.NETWORK_TABLE)) else None
+def _read_standby(app: str, record: StandbyRecord, values: KvView, now: float) -> StandbyHealth:
+    report = values.get(keys.STANDBY_REPORTS.of(record.active, app))
+    barrier = table.barriers.get(app) if (table := values.get(keys.NETWORK_TABLE)) else None
     health = replace(evaluate_standby(app, record, report, now), has_barrier=bool(barrier and barrier.holds_responses))
-    state = read(FailoverState, keys.failover_key(app))
+    state = values.get(keys.FAILOVERS.of(app))
     if state is None or state.generation != record.generation:
         return health
     if (state.promoting or state.obstacle) and report and health.age is not None:  # the active host is down
         health = replace(health, age=max(health.age, now - report.equal_at))
-    answer = read(LeaseReport, keys.lease_report_key(record.standby, app))
+    answer = values.get(keys.LEASE_REPORTS.of(record.standby, app))
     is_answered = state.promoting and answer and (answer.generation, answer.round) == (state.generation, state.round)
-    request = read(LeaseReport, keys.lease_report_key(record.active, app))
+    request = values.get(keys.LEASE_REPORTS.of(record.active, app))
     slow_since = request.slow_since if request and request.generation == record.generation and not state.in_sync else 0
     return replace(
         health,
@@ -329,5 +323,5 @@ def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> 
         in_sync=state.in_sync,
         blocker=state.blocker,
         lacks_lease=bool(request and request.generation == record.generation and request.is_expired),
-        obstacle=answer.obstacle if is_answered else state.obstacle,
+        obstacle=answer.obstacle if answer and is_answered else state.obstacle,
     )

@@ -7,13 +7,13 @@ The nonce and the AES-GCM ciphertext are encoded in base64, and split into the k
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from . import keys
 from .service_files import stored_name
+from .view import KvView
 
 NONCE_BYTES = 12
 
@@ -23,10 +23,10 @@ def chunk_prefix(path: str) -> str:
     return f"{keys.SERVICE_FILES}{stored_name(path)}/"
 
 
-def decrypt_file(path: str, values: Mapping[str, object], key: bytes) -> bytes | None:
-    """Return a file's content from Consul's decoded `values`, or None if it is missing or cannot be decrypted."""
+def decrypt_file(path: str, values: KvView, key: bytes) -> bytes | None:
+    """Return a file's content from a view of its chunks, or None if it is missing or cannot be decrypted."""
     parts: list[str] = []
-    while isinstance(chunk := values.get(f"{chunk_prefix(path)}{len(parts)}"), str):
+    while (chunk := values.get(keys.SERVICE_FILES.of(f"{stored_name(path)}/{len(parts)}"))) is not None:
         parts.append(chunk)
     try:
         data = base64.b64decode("".join(parts))

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from . import keys
-from .assignments import Assignment, ReleaseAssignment
-from .codec import decode, from_data, to_data
+from .codec import from_data, to_data
 from .rollouts import Rollout
-from .spec import UNVERSIONED_KEYS, VARIANT_KEYS, DesiredServices, ServiceSpec, content_hash
+from .rows import Family
+from .spec import UNVERSIONED_KEYS, VARIANT_KEYS, ServiceSpec, content_hash
+from .view import KvView
 
 # These are JSON keys. Versions are compared as JSON, so that new fields and those of a newer release need no code here.
 UNVERSIONED_FIELDS = UNVERSIONED_KEYS | {"secrets_digest"}
@@ -53,39 +54,37 @@ class ServiceVersions:
         return next((spec.unassigned() for spec in others if not (spec.unverified or spec.is_job_run)), None)
 
 
-def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | None:
-    """Parse KV values by key. Returns None if a record is unreadable, or Consul has no desired services."""
+def parse_service_versions(values: KvView) -> ServiceVersions | None:
+    """List the versions. Returns None if a record is unreadable, or Consul has no desired services."""
+    if (desired := values.get(keys.DESIRED_SERVICES)) is None:
+        return None
 
-    def records(message_type: type[T], prefix: str) -> dict[str, T]:
+    def records(family: Family[T]) -> dict[str, T]:
         """Decode the records of the desired services. Those of a removed service retain nothing."""
-        return {name: decode(message_type, values[prefix + name]) for name in desired.services if prefix + name in values}
+        return {name: record for name in desired.services if (record := values.get_strict(family.of(name)))}
 
     try:
-        desired = decode(DesiredServices, values[keys.DESIRED_SERVICES])
         desired.require_complete()
-        rollouts = records(Rollout, keys.ROLLOUTS)
-        approved, assigned = records(ServiceSpec, keys.APPROVED_VERSIONS).values(), tuple(_assigned_specs(values))
+        rollouts = records(keys.ROLLOUTS)
+        approved, assigned = records(keys.APPROVED_VERSIONS).values(), tuple(_assigned_specs(values))
         reverts = (record.previous for record in rollouts.values())
         active = (*approved, *reverts, *assigned, *_release_specs(values), *desired.services.values())
-        previous = tuple(records(ServiceSpec, keys.PREVIOUS_VERSIONS).values())
+        previous = tuple(records(keys.PREVIOUS_VERSIONS).values())
         return ServiceVersions(active, previous, rollouts, started=(*assigned, *approved))
-    except (KeyError, ValueError):
+    except ValueError:
         return None
 
 
-def _assigned_specs(values: Mapping[str, bytes]) -> Iterator[ServiceSpec]:
-    for key, value in values.items():
-        host = key.removeprefix(keys.ASSIGNMENTS).partition("/")[0]
-        if key == keys.assignment_key(host):
-            assignment = decode(Assignment, value)
+def _assigned_specs(values: KvView) -> Iterator[ServiceSpec]:
+    for key in values.keys_of(keys.ASSIGNMENTS).values():
+        if assignment := values.get_strict(key):
             assignment.require_complete()
             yield from assignment.services.values()
 
 
-def _release_specs(values: Mapping[str, bytes]) -> Iterator[ServiceSpec]:
-    for key, value in values.items():
-        if key == keys.release_assignment_key(key.removeprefix(keys.ASSIGNMENTS).partition("/")[0]):
-            commands = decode(ReleaseAssignment, value)
+def _release_specs(values: KvView) -> Iterator[ServiceSpec]:
+    for key in values.keys_of(keys.RELEASE_ASSIGNMENTS).values():
+        if commands := values.get_strict(key):
             commands.require_complete()
             yield from (release.spec for release in commands.releases.values())
 

@@ -59,7 +59,7 @@ class VolumeHold:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VolumePlacement:
-    """The host that has a volume's data, under `keys.volume_key`.
+    """The host that has a volume's data, under `keys.VOLUMES`.
 
     The primary creates it with the first placement. After that, it only promotes a standby or releases an abandoned
     hold. Read a damaged value as `VolumePlacement()`: its location is unknown, which is no reason to start or stop anything.

@@ -12,7 +12,7 @@ from typing import Any
 
 from ..common.atomic_files import write_atomically
 from ..common.consul import SOCKET, Consul, ConsulError, Status
-from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkState, fetch_network_state
+from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkReader, NetworkState
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import now
 from ..common.watch import watch_ticks
@@ -33,6 +33,7 @@ class RouterAgent:
 
     def __init__(self, consul: Consul, settings: RouterSettings, dataplane: Dataplane) -> None:
         self._consul, self._settings, self._dataplane = consul, settings, dataplane
+        self._network = NetworkReader(consul)
         self._confirmation = Confirmation(consul, settings.host, "router")
         self._file = Path(settings.state, "network.json")
         self._state: NetworkState | None = None
@@ -64,7 +65,7 @@ class RouterAgent:
     def _fetch(self) -> None:
         self._fetch_at = 0.0
         try:
-            state = fetch_network_state(self._consul)
+            state = self._network.fetch()
         except ConsulError:  # the connection status reports it
             return
         self._fetch_at = now() + REFRESH_INTERVAL

@@ -11,13 +11,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from ..common.consul import Consul, ConsulError, decode_entry
+from ..common.consul import Consul, ConsulError
 from ..common.notify import log, notify
 from ..common.runtime import Event, Thread, now, on_wake_signal, sleep, wall_time
-from ..common.watch import Watch
+from ..common.watch import KeyWatch
 from ..protocol import keys
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.standby import BEHIND_AFTER, CYCLE, REPORT_INTERVAL, Role, StandbyRecord, StandbyReport
+from ..protocol.view import KvView
 from . import btrfs, contents, scrub, sizing
 from .cycles import CycleRequests
 from .image import Image
@@ -59,7 +60,7 @@ class StandbyAgent:
         requests = CycleRequests(self._image, self._on_request)
         self._sender = Sender(self._image, on_current=requests.wake_all)
         notify("READY=1")
-        Watch(self._consul, f"/v1/kv/{keys.standby_key(self._image.app)}", self._on_record).start()
+        KeyWatch(self._consul, keys.STANDBY_RECORDS.of(self._image.app), self._on_record).start()
         loops = (self._copy_forever, self._maintain_forever, self._report_forever, self._shrink_forever, self._scrub_forever)
         for loop in (requests.listen_forever, *loops):
             Thread(target=loop, daemon=True).start()
@@ -87,8 +88,8 @@ class StandbyAgent:
         if after > max(status.started_at, status.equal_since_boot) and not status.problem:
             self._copy_due.set()
 
-    def _on_record(self, entries: Any) -> None:
-        self._desired = try_from_data(StandbyRecord, decode_entry(entries[0])) if entries else None
+    def _on_record(self, values: KvView) -> None:
+        self._desired = values.get(keys.STANDBY_RECORDS.of(self._image.app))
         self._maintenance_due.set()
 
     def _attempt(self, activity: str, action: Callable[[], None]) -> None:
@@ -229,7 +230,7 @@ class StandbyAgent:
                 )
                 summary = (replace(report, at=0, equal_at=0), record.generation, report.at - report.equal_at > BEHIND_AFTER)
                 if summary != reported or now() - reported_at >= REPORT_INTERVAL:
-                    self._consul.put(f"/v1/kv/{keys.standby_report_key(self._host, self._image.app)}", to_data(report))
+                    self._consul.put(f"/v1/kv/{keys.STANDBY_REPORTS.of(self._host, self._image.app)}", to_data(report))
                     reported, reported_at = summary, now()
 
 

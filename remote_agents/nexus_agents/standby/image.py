@@ -30,12 +30,11 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import lru_cache
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
 from ..common.runtime import now
-from ..protocol.codec import ProtocolError, decode, encode
+from ..protocol.codec import ProtocolError, decode_cached, encode
 from ..protocol.standby import APP_NAME, MIN_IMAGE_SIZE, STANDBY_DIRECTORY, ImageState, Snapshot, usable_space
 from . import btrfs, sizing
 
@@ -140,7 +139,8 @@ class Image:
     def read_state(self) -> ImageState:
         """Return the stored state. Raises OSError if the image is not mounted, or if the state is invalid."""
         try:
-            return _decode_state((self.root / "state.json").read_bytes())
+            # Each waiting write reads the state several times.
+            return decode_cached(ImageState, (self.root / "state.json").read_bytes())
         except FileNotFoundError:
             raise OSError(f"the image of {self.app} is not mounted on this host") from None
         except ProtocolError as error:
@@ -287,11 +287,6 @@ class Image:
 
     def _loop_device(self) -> str:
         return btrfs.run("findmnt", "--noheadings", "--nofsroot", "--output", "SOURCE", self.root).split()[0]
-
-
-@lru_cache(maxsize=32)  # each waiting write reads the state several times
-def _decode_state(content: bytes) -> ImageState:
-    return decode(ImageState, content)
 
 
 def _disable_copy_on_write(file: Path) -> None:

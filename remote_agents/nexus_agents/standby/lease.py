@@ -16,12 +16,12 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Any
 
-from ..common.consul import Consul, ConsulError, decode_entry
+from ..common.consul import Consul, ConsulError
 from ..common.notify import log, notify
 from ..common.runtime import Event, Lock, Thread, now, sleep, wall_time
-from ..common.watch import Watch
+from ..common.watch import KeyWatch
 from ..protocol import keys
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data
 from ..protocol.failover import (
     LEASE_BY_PROFILE,
     RENEW_INTERVAL,
@@ -34,6 +34,7 @@ from ..protocol.failover import (
 )
 from ..protocol.standby import LEASE_SCRIPT, ImageState, Role, StandbyRecord
 from ..protocol.timing import configured_profile
+from ..protocol.view import KvView
 from . import contents, promises
 from .channel import Reply, Request, connect
 from .cycles import wait_for_cycle
@@ -68,7 +69,7 @@ class LeaseAgent:
         """
         notify("READY=1")
         versions = _read_versions(inputs)
-        Watch(self._consul, f"/v1/kv/{keys.failover_key(self._image.app)}", self._on_decision, stale=False).start()
+        KeyWatch(self._consul, keys.FAILOVERS.of(self._image.app), self._on_decision, stale=False).start()
         for loop in (self._renew_forever, self._report_forever):
             Thread(target=loop, daemon=True).start()
         while self._image.file.exists():
@@ -87,8 +88,8 @@ class LeaseAgent:
         promises.write_deadline(self._image, None)
         return EXIT_IMAGE_DELETED
 
-    def _on_decision(self, entries: Any) -> None:
-        self._decision = (try_from_data(FailoverState, decode_entry(entries[0])) if entries else None) or FailoverState()
+    def _on_decision(self, values: KvView) -> None:
+        self._decision = values.get(keys.FAILOVERS.of(self._image.app)) or FailoverState()
         self._changed.set()
 
     def _tick(self) -> None:
@@ -231,7 +232,7 @@ class LeaseAgent:
                 sleep(RENEW_INTERVAL)
 
     def _report_forever(self) -> None:
-        path = f"/v1/kv/{keys.lease_report_key(self._host, self._image.app)}"
+        path = f"/v1/kv/{keys.LEASE_REPORTS.of(self._host, self._image.app)}"
         has_failed = False
         while True:
             self._report_due.wait(_REPORT_INTERVAL)

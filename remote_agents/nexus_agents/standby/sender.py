@@ -9,10 +9,9 @@ import subprocess
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import lru_cache
 
 from ..common.runtime import now, wall_time
-from ..protocol.codec import encode, try_decode
+from ..protocol.codec import ProtocolError, decode_cached, encode
 from ..protocol.failover import SLOW_CYCLE
 from ..protocol.standby import STANDBY_PORT, ImageState, Snapshot, StandbyRecord
 from . import btrfs, contents
@@ -56,14 +55,9 @@ class SenderStatus:
 
 def read_status(image: Image) -> SenderStatus:
     """Return the status that the image's agent last stored, or an empty status."""
-    with suppress(FileNotFoundError):
-        return _decode_status(image.runtime_file("json").read_bytes())
+    with suppress(FileNotFoundError, ProtocolError):  # all waiting writes read the same status
+        return decode_cached(SenderStatus, image.runtime_file("json").read_bytes())
     return SenderStatus()
-
-
-@lru_cache(maxsize=32)  # all waiting writes read the same status
-def _decode_status(content: bytes) -> SenderStatus:
-    return try_decode(SenderStatus, content) or SenderStatus()
 
 
 class Sender:

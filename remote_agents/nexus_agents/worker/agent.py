@@ -12,18 +12,19 @@ from pathlib import Path
 from typing import Any
 
 from ..common.atomic_files import write_atomically
-from ..common.consul import Consul, decode_entry
+from ..common.consul import Consul
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Event, Lock, Thread, now, on_stop_signal, sleep, wall_time
 from ..common.stats import StatsExporter
-from ..common.watch import Watch
+from ..common.watch import KeyWatch
 from ..protocol import keys
 from ..protocol.assignments import Assignment
-from ..protocol.codec import LENIENT, ProtocolError, decode, try_from_data
+from ..protocol.codec import LENIENT, ProtocolError, decode
 from ..protocol.network import InstanceHealth
 from ..protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import ServiceSpec
 from ..protocol.timing import configured_profile
+from ..protocol.view import KvView
 from . import network, systemd
 from .dependency_waits import DependencyWaits
 from .drain import Drains
@@ -131,7 +132,7 @@ class WorkerAgent:
         # Any server may answer the first watch, which therefore continues through an election. But that server may have
         # stopped replicating, for example because its disk is full, so the second watch asks the leader.
         for stale in (True, False):
-            Watch(self._consul, f"/v1/kv/{keys.assignment_key(self._host)}", self._on_assignments, stale).start()
+            KeyWatch(self._consul, keys.ASSIGNMENTS.of(self._host), self._on_assignments, stale).start()
         notify("READY=1")
         while not self._stopping:
             ping_watchdog(self._consul.connection_status.status())
@@ -169,13 +170,16 @@ class WorkerAgent:
         self._publisher.wake()
         self._changed.set()
 
-    def _on_assignments(self, entries: Any) -> None:
+    def _on_assignments(self, values: KvView) -> None:
         """Accept the value of an assignment watch, unless it is missing, empty or corrupt."""
-        value = decode_entry(entries[0]) if entries else None
-        data = {**value, "index": int(entries[0]["ModifyIndex"])} if isinstance(value, dict) else None
-        if assignments := try_from_data(StoredAssignment, data):
+        key = keys.ASSIGNMENTS.of(self._host)
+        if assignment := values.get(key):
+            index = values.index(key)
+            stored = StoredAssignment(
+                epoch=assignment.epoch, services=assignment.services, rejected=assignment.rejected, index=index
+            )
             with self._assignments_lock:
-                self._accept_assignments(assignments, data)
+                self._accept_assignments(stored, {**values.data(key), "index": index})
 
     def _accept_assignments(self, assignments: StoredAssignment, data: Any) -> None:
         """Store and apply assignments, unless they are stale. `data` is their encoded form.

@@ -14,7 +14,7 @@ from pathlib import Path
 from ..common import docker_api, probes
 from ..common.notify import log
 from ..common.runtime import now
-from ..protocol.keys import instance_id
+from ..protocol.naming import instance_id
 from ..protocol.spec import DEFAULT_DRAIN_TIMEOUT, NetworkMode, PortProtocol, ServiceSpec
 from .connections import Activity, Connection, read_activity, read_connections
 from .instance_records import InstanceRecords

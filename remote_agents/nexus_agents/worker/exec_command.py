@@ -20,7 +20,7 @@ from ..common.atomic_files import write_atomically
 from ..common.runtime import now
 from ..protocol.assignments import Assignment
 from ..protocol.codec import decode
-from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
+from ..protocol.naming import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.spec import ServiceSpec
 from . import network
 from .attached import EXIT_CANNOT_RUN, AttachedProcess, hang_up_in_container, read_frame

@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any
 
-from ..common.consul import Consul, decode_entry
+from ..common.consul import Consul
 from ..common.notify import log
 from ..common.runtime import Event, Thread
-from ..common.watch import Watch
+from ..common.watch import KeyWatch
 from ..protocol import keys
 from ..protocol.assignments import AssignedRelease, ReleaseAssignment, ReleaseState
 from ..protocol.codec import try_from_data
 from ..protocol.reports import ReleaseReport
 from ..protocol.spec import ServiceSpec
+from ..protocol.view import KvView
 from . import release_units, systemd
 from .barrier_client import find_unsafe_reason, has_barrier
 from .images.present import find_present
@@ -62,15 +62,12 @@ class ReleaseRunner:
 
     def start(self) -> None:
         """Watch the assignments on the Consul leader. A lagging server could return a run that has moved to another host."""
-        Watch(self._consul, f"/v1/kv/{keys.release_assignment_key(self._host)}", self.on_assignments, stale=False).start()
+        KeyWatch(self._consul, keys.RELEASE_ASSIGNMENTS.of(self._host), self.on_assignments, stale=False).start()
 
-    def on_assignments(self, entries: Any) -> None:
+    def on_assignments(self, values: KvView) -> None:
         """Accept the result of the watch. A missing key means that no release command is assigned."""
-        assignment = (
-            try_from_data(ReleaseAssignment, decode_entry(entries[0]))
-            if entries
-            else ReleaseAssignment(epoch=0, releases={})
-        )
+        key = keys.RELEASE_ASSIGNMENTS.of(self._host)
+        assignment = values.get(key) if key in values else ReleaseAssignment(epoch=0, releases={})
         if assignment is None:
             return
         releases: dict[str, AssignedRelease | _UnreadableRelease] = dict(assignment.releases)

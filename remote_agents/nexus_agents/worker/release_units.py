@@ -14,7 +14,7 @@ from pathlib import Path
 from ..common.atomic_files import write_atomically
 from ..common.runtime import suspended_time
 from ..protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseState
-from ..protocol.keys import RELEASE_UNIT_PREFIX, release_unit
+from ..protocol.naming import RELEASE_UNIT_PREFIX, release_unit
 from ..protocol.spec import ServiceSpec
 from .files import temporary
 from .health.failure_reason import explain, read_log

@@ -85,4 +85,4 @@ class Reporter(Thread):
         at = round(wall_time(), 1)
         # Only the time is known before the first report. An empty `services` would claim that nothing runs.
         value = {**(to_data(report) if report else {}), "at": at, "enforces_leases": True, "has_barrier": True}
-        self._consul.put(f"/v1/kv/{keys.report_key(self._host)}", value, timeout=8.0)
+        self._consul.put(f"/v1/kv/{keys.REPORTS.of(self._host)}", value, timeout=8.0)

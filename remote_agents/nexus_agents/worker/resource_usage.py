@@ -25,8 +25,8 @@ from ..common.runtime import Thread, now, sleep
 from ..common.unix_http import UnixConnection
 from ..protocol.applications import DEFAULT_APP
 from ..protocol.assignments import Assignment
-from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.monitoring import InstanceStats, WorkerStats
+from ..protocol.naming import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.reports import InstanceState, WorkerReport
 from ..protocol.spec import ServiceSpec
 

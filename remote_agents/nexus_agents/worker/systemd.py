@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
-from ..protocol.keys import unit_name
+from ..protocol.naming import unit_name
 from ..protocol.spec import ServiceSpec
 from ..protocol.standby import LEASE_SCRIPT
 from .files import staging, temporary

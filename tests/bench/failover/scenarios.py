@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from fabfile.common.errors import NexusError
 from nexus_agents.orchestrator.placement.backoff import BACKOFF_DURATION
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.network import Endpoint
 from tests.bench.failover.expectations import BACK, MAIN, NOTICED
 from tests.bench.lab.cluster import (
@@ -63,7 +63,7 @@ def hang_service(lab: LabCluster) -> Measurement:
 
 
 def _signal_service(lab: LabCluster, endpoint: Endpoint, signal: str, limit: float) -> Measurement:
-    host, unit = endpoint.host, keys.unit_name(endpoint.instance)
+    host, unit = endpoint.host, naming.unit_name(endpoint.instance)
     watcher = lab.watcher(host)
     # Mark the process as a drill does, so that repeated runs are not a crash loop.
     pid = lab.run(host, f"systemctl show -P MainPID {unit} | tee /run/nexus-worker/{unit}.fault").strip()

@@ -65,7 +65,7 @@ class ClusterWatcher:
 
     def passing(self, host: str, instance: str) -> bool:
         """Return whether the host's worker reports that the instance passes its check."""
-        health = from_data(HostHealth, self._read_key(keys.health_key(host))[1]).instances.get(instance)
+        health = from_data(HostHealth, self._read_key(keys.INSTANCE_HEALTH.of(host))[1]).instances.get(instance)
         return health is not None and health.passing
 
     def service_entry(self, service: str) -> ServiceEntry:
@@ -87,11 +87,11 @@ class ClusterWatcher:
 
     def report(self, host: str) -> tuple[int, set[str]]:
         """Return the ModifyIndex of a worker's latest report, and the services that it lists."""
-        entry, value = self._read_key(keys.report_key(host))
+        entry, value = self._read_key(keys.REPORTS.of(host))
         return int(entry["ModifyIndex"]), set(from_data(WorkerReport, value).services)
 
     def assigned_services(self, host: str) -> set[str]:
-        return set(from_data(Assignment, self._read_key(keys.assignment_key(host))[1]).services)
+        return set(from_data(Assignment, self._read_key(keys.ASSIGNMENTS.of(host))[1]).services)
 
     def promote(self, host: str) -> None:
         KvStore(self._consul).put(keys.PROMOTION, PromotionRequest(host=host))

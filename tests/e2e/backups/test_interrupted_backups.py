@@ -32,7 +32,7 @@ def await_backup(lab: Lab, volume: str, after: float) -> None:
     """Wait until the primary has seen a backup in the repository that is newer than the Unix time `after`."""
 
     def is_confirmed() -> bool:
-        text = lab.consul("m1", f"kv get {keys.repository_status_key(volume, 'nearby')}", check=False)
+        text = lab.consul("m1", f"kv get {keys.REPOSITORY_STATUS.of(volume, 'nearby')}", check=False)
         status = try_decode(RepositoryStatus, text)
         return bool(status and status.newest and status.newest.at > after)
 
@@ -62,7 +62,7 @@ def test_backup_survives_kills_of_the_primary_and_the_worker_agent(cluster: Lab)
         assert command.wait(120) == 0, backup_report(lab, host, "files")
     await_backup(lab, "files", started)
     lab.wait_healthy()
-    instance = decode(WorkerReport, lab.consul("m1", f"kv get {keys.report_key(host)}")).services["stopped"]
+    instance = decode(WorkerReport, lab.consul("m1", f"kv get {keys.REPORTS.of(host)}")).services["stopped"]
     assert (instance.failures, instance.recent_restarts) == (0, None)
 
 

@@ -92,7 +92,7 @@ def test_restored_data_becomes_the_newest_backup(cluster: Lab) -> None:
     lab, good = cluster, back_up(cluster, "good")
     damaged = back_up(lab, "damaged")
     report(lab, *RESTORE, "--at", good["id"])
-    key = keys.backup_report_key(service_host(lab, "db"), VOLUME)
+    key = keys.BACKUP_REPORTS.of(service_host(lab, "db"), VOLUME)
 
     def newest() -> set[str]:
         return {result["snapshot"]["id"] for result in json.loads(lab.consul("m1", f"kv get {key}"))["results"].values()}

@@ -72,7 +72,7 @@ def test_manager_snapshots_are_encrypted_once_age_is_installed(services_lab: Lab
         lab.inv_ok("snapshot.get", Path(name).name, str(file))
         assert lab.run("m2", f"sha256sum <{name}").split()[0] == hashlib.sha256(file.read_bytes()).hexdigest()
     assert hashlib.sha256(decrypt((tmp_path / "older").read_bytes(), [identity])).hexdigest() == digest
-    assert parse_snapshot(decrypt((tmp_path / "newer").read_bytes(), [identity])).values[keys.DESIRED_SERVICES]
+    assert parse_snapshot(decrypt((tmp_path / "newer").read_bytes(), [identity])).values.raw[keys.DESIRED_SERVICES]
     with_key = lab.run("m2", "grep -rlsa AGE-SECRET-KEY /etc /var/lib/nexus*/ --exclude-dir=store", check=False)
     assert with_key.split() == [STATE_FILE]
 

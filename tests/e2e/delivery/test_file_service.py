@@ -10,7 +10,7 @@ import yaml
 from fabfile.lab import compose
 from fabfile.session.facts.paths import FILES_PATHS, FILES_SOCKET, FILES_TOKEN_FILE
 from fabfile.session.workspace.vault import pki
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.delivery import FILE_PORT
 from nexus_agents.protocol.service_files import CERTIFICATES_DIR, FILE_SERVICE_PATH, SERVICES_DIR, file_service_token
 from tests.e2e.support.attackers import Actor, read_files
@@ -103,10 +103,10 @@ def test_worker_gets_no_file_of_a_service_that_it_may_not_run(cluster: Lab) -> N
     assert [request(cluster, "lb1", lb1, path) for path in (certificate, "")] == [200, 403]
     for path in (certificate, "/var/lib/nexus/cluster-state", f"{secrets_path(cluster)}/../../../secret-files.json"):
         assert request(cluster, "w1", w1, path) == 403
-    report, address = cluster.consul("m1", f"kv get {keys.report_key('w1')}"), cluster.mesh_address("w1")
+    report, address = cluster.consul("m1", f"kv get {keys.REPORTS.of('w1')}"), cluster.mesh_address("w1")
     cluster.run("w2", "systemctl stop nexus-worker")
     try:
-        forge = f"consul kv put -token-file /etc/nexus/secret-worker-token {keys.report_key('w2')} -"
+        forge = f"consul kv put -token-file /etc/nexus/secret-worker-token {keys.REPORTS.of('w2')} -"
         cluster.run("w2", forge, stdin=report.replace('"w1"', '"w2"'))
         assert [request(cluster, "w2", token) for token in (w2, w1)] == [403, 403]
         spoof = f"type nat hook postrouting priority 0; tcp dport {FILE_PORT} snat to {address};"
@@ -118,7 +118,7 @@ def test_worker_gets_no_file_of_a_service_that_it_may_not_run(cluster: Lab) -> N
 
 @pytest.mark.parametrize("service", ["web", "on-host", "as-root"])
 def test_service_cannot_reach_the_file_service_even_with_its_hosts_token(cluster: Lab, service: str) -> None:
-    shell, token = shell_of(cluster, "w1", keys.unit_name(service)), token_of(cluster, "w1")
+    shell, token = shell_of(cluster, "w1", naming.unit_name(service)), token_of(cluster, "w1")
     assert cluster.run("w1", shell, stdin="cat /etc/nexus/secret-delivery-token || echo denied") == "denied\n"
     assert (request(cluster, "w1", token), request(cluster, "w1", token, shell=shell)) == (200, NO_CONNECTION)
 

@@ -123,11 +123,11 @@ def test_drill_record_contains_the_leadership_trace(services_lab: Lab) -> None:
 
 
 def test_write_fenced_with_a_stale_session_is_rejected(services_lab: Lab) -> None:
-    before = services_lab.consul("m1", f"kv get {keys.assignment_key('w1')}")
+    before = services_lab.consul("m1", f"kv get {keys.ASSIGNMENTS.of('w1')}")
     txn = json.dumps(
         [
             {"KV": {"Verb": "check-session", "Key": keys.PRIMARY_LOCK, "Session": "00000000-0000-0000-0000-000000000001"}},
-            {"KV": {"Verb": "set", "Key": keys.assignment_key("w1"), "Value": "e30="}},
+            {"KV": {"Verb": "set", "Key": keys.ASSIGNMENTS.of("w1"), "Value": "e30="}},
         ]
     )
     token = services_lab.secrets()["management"]
@@ -137,4 +137,4 @@ def test_write_fenced_with_a_stale_session_is_rejected(services_lab: Lab) -> Non
     )
     response = services_lab.run("m1", put, stdin=f"X-Consul-Token: {token}\n")
     assert response.endswith("409")
-    assert services_lab.consul("m1", f"kv get {keys.assignment_key('w1')}") == before
+    assert services_lab.consul("m1", f"kv get {keys.ASSIGNMENTS.of('w1')}") == before

@@ -84,7 +84,9 @@ def kill_repeatedly(lab: Lab, host: str, times: int) -> None:
     unit = target.unit
     for _ in range(times):
         before = lab.run(host, f"systemctl show -P MainPID {unit}; systemctl kill -s KILL {unit}").split()[0]
-        lab.eventually(host, _RECOVERED.format(unit=unit, name=target.name, before=before, key=keys.health_key(host)))
+        lab.eventually(
+            host, _RECOVERED.format(unit=unit, name=target.name, before=before, key=keys.INSTANCE_HEALTH.of(host))
+        )
         time.sleep(0.5)  # the worker polls twice a second, and five exits with no pass in between count as a crash loop
 
 

@@ -81,7 +81,7 @@ def test_metrics_token_can_write_only_its_own_history(cluster: Lab) -> None:
         eventually(is_decided)
         return statuses[-1]
 
-    codes = [write_status(key) for key in (keys.metrics_key("w1"), keys.metrics_key("w2"), keys.PRIMARY_LOCK)]
+    codes = [write_status(key) for key in (keys.METRICS.of("w1"), keys.METRICS.of("w2"), keys.PRIMARY_LOCK)]
     assert codes == ["200", "403", "403"]
 
 

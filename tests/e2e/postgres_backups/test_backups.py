@@ -118,7 +118,7 @@ def test_empty_members_wait_for_a_dump_of_the_previous_release(database: Postgre
         eventually(lambda: [status["role"] for status in database.members().values()] == ["waiting"] * 3, SECONDS)
         assert not any(lab.run(host, f"find {DIRECTORY} -name PG_VERSION").strip() for host in database.workers)
         held = encode(Placement("db-data", "w1", AWAITING_RESTORE).value()).decode()  # as in a recovered cluster
-        lab.inv_ok("consul", "--", "kv", "put", keys.volume_key("db-data"), held)
+        lab.inv_ok("consul", "--", "kv", "put", keys.VOLUMES.of("db-data"), held)
         eventually(lambda: not database.members(), SECONDS)
         for result in (lab.inv("deploy", "--yes"), lab.inv("status")):
             assert result.returncode != 0

@@ -65,7 +65,7 @@ def post(lab: Lab, name: str) -> str:
 
 
 def is_draining(lab: Lab, old: Instance) -> bool:
-    report = json.loads(lab.consul("m1", f"kv get {keys.report_key(old.host)}"))
+    report = json.loads(lab.consul("m1", f"kv get {keys.REPORTS.of(old.host)}"))
     return "1 open request" in report["services"][old.name]["note"]
 
 

@@ -90,7 +90,7 @@ class Project:
         set_secret(self.lab, "SECRET", value)
 
     def rollout_state(self) -> RolloutState | None:
-        request = ("GET", f"kv/{keys.rollout_key('web')}?raw", "")
+        request = ("GET", f"kv/{keys.ROLLOUTS.of('web')}?raw", "")
         rollout = try_decode(Rollout, consul_request(self.lab, HOST, self.lab.secrets()["management"], request)[1])
         return rollout.state if rollout else None
 

@@ -345,7 +345,7 @@ def test_worker_attracts_neither_a_pinned_service_nor_its_traffic(target: Lab) -
         revision, trap = network_table(lab).services["pinned"].endpoints[0].revision, lab.mesh_address("w2") + "99"
         claim = encode(HostHealth(instances={"pinned": InstanceHealth(revision=revision, address=trap, passing=True)}))
         lab.run("w2", "systemctl stop nexus-worker")
-        assert consul_request(lab, "w2", token, ("PUT", f"kv/{keys.health_key('w2')}", claim.decode()))[0] == 200
+        assert consul_request(lab, "w2", token, ("PUT", f"kv/{keys.INSTANCE_HEALTH.of('w2')}", claim.decode()))[0] == 200
         lab.eventually("lb1", f"grep -qF {trap} /var/lib/nexus-router/network.json")  # the router has seen the claim
         assert trap not in lab.run("lb1", "nft list table inet nexus-router")
         lab.run("lb1", f"for _ in $(seq 10); do {request} || exit; done")

@@ -66,11 +66,11 @@ def test_agent_restart_does_not_change_published_health(checks_lab: Lab) -> None
     def entry(key: str) -> str:
         return checks_lab.consul("m1", f"kv get -detailed {key}")  # includes its ModifyIndex
 
-    before = entry(keys.health_key(host))
+    before = entry(keys.INSTANCE_HEALTH.of(host))
     checks_lab.run(host, "systemctl restart nexus-worker")
-    report = entry(keys.report_key(host))
-    eventually(lambda: entry(keys.report_key(host)) != report)
-    assert entry(keys.health_key(host)) == before
+    report = entry(keys.REPORTS.of(host))
+    eventually(lambda: entry(keys.REPORTS.of(host)) != report)
+    assert entry(keys.INSTANCE_HEALTH.of(host)) == before
 
 
 def test_hung_exec_check_in_container_is_killed(checks_lab: Lab) -> None:

@@ -272,7 +272,7 @@ PROBES = {
     "writing assignments": _write_key(f"{keys.ASSIGNMENTS}w1/forged"),
     "writing the hosts' labels and addresses": _write_key(keys.DESIRED_HOSTS),
     "writing the instances' addresses": _write_key(keys.NETWORK_TABLE),
-    "writing another worker's health report": _write_key(keys.health_key("w2")),
+    "writing another worker's health report": _write_key(keys.INSTANCE_HEALTH.of("w2")),
     "writing routes": _write_key(keys.ROUTES),
     "writing the primary's lock": _write_key(keys.PRIMARY_LOCK),
 }

@@ -91,12 +91,12 @@ def stored_backups(lab: Lab, volume: str) -> list[Any]:
 
 
 def backup_report(lab: Lab, host: str, volume: str) -> BackupReport:
-    return decode(BackupReport, lab.consul("m1", f"kv get {keys.backup_report_key(host, volume)}"))
+    return decode(BackupReport, lab.consul("m1", f"kv get {keys.BACKUP_REPORTS.of(host, volume)}"))
 
 
 def drill_record(lab: Lab, volume: str) -> dict[str, Any]:
     """Return the stored results of the volume's restore drills, or {} if there has been none."""
-    return dict(json.loads(lab.consul("m1", f"kv get {keys.drill_record_key(volume)}", check=False) or "{}"))
+    return dict(json.loads(lab.consul("m1", f"kv get {keys.DRILL_RECORDS.of(volume)}", check=False) or "{}"))
 
 
 def await_staging_cleanup(lab: Lab, host: str) -> None:

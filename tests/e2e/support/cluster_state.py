@@ -9,12 +9,13 @@ from collections.abc import Callable, Collection, Iterable
 
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.config.model.network import BRIDGE_DEVICE, LAB_RANGE, MESH_DEVICE
-from fabfile.health.history import from_first_election, parse_actions, parse_event
+from fabfile.health.history import from_first_election, parse_actions
 from fabfile.lab.compose import SPARE
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.leadership import PrimaryLock
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually
+from tests.support.kv_views import logged_event
 from tests.support.primary_history import check_history
 
 WORKERS = ("m1", "w1", "w2")
@@ -34,7 +35,7 @@ def running_pids(lab: Lab, service: str) -> dict[str, str]:
 
 def running_instances(lab: Lab, service: str, hosts: Iterable[str] = WORKERS) -> dict[tuple[str, str], str]:
     """Return the main PID of each running instance by (host, unit), as systemd reports it. Stopped workers are skipped."""
-    patterns = shlex.join((keys.unit_name(service), keys.unit_name(f"{service}.[0-9]*")))
+    patterns = shlex.join((naming.unit_name(service), naming.unit_name(f"{service}.[0-9]*")))
     pids = {}
     for host in hosts:
         for block in lab.run(host, f"systemctl show -p Id -p MainPID {patterns}", check=False).split("\n\n"):
@@ -65,7 +66,7 @@ def other_primary(lab: Lab, than: str) -> Callable[[], bool]:
 def history_violations(lab: Lab) -> tuple[str, ...]:
     """Return the violations of "one acting primary" in the event log."""
     lines = lab.inv_ok("events", "--json", "--lines", "0").splitlines()
-    events = [parse_event(json.loads(line)["order"], line) for line in lines if line.startswith("{")]
+    events = [logged_event(json.loads(line)["order"], line) for line in lines if line.startswith("{")]
     assert len(events) > 3
     return check_history(from_first_election(parse_actions(events)))
 

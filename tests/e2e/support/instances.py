@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 
 from fabfile.config.model.network import LAB_RANGE
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.network import NetworkTable
 from tests.e2e.support.cluster_state import consul_request
@@ -27,11 +27,11 @@ class Instance:
 
     @property
     def unit(self) -> str:
-        return keys.unit_name(self.name)
+        return naming.unit_name(self.name)
 
     @property
     def container(self) -> str:
-        return keys.instance_id(self.name)
+        return naming.instance_id(self.name)
 
     def url(self, path: str = "/") -> str:
         """Return the URL at which any worker or load balancer reaches this instance."""

@@ -11,7 +11,6 @@ import pytest
 
 from fabfile.common.errors import InputError, LockLostError, OutdatedPlanError
 from fabfile.config.model.application import ApplicationState, desired_application
-from fabfile.config.model.record import ApplicationRecord, Commit
 from fabfile.config.model.service import Published, Services, desired_routes
 from fabfile.deploy.application_flow import _record_commit
 from fabfile.deploy.delivery.release import Release
@@ -23,7 +22,9 @@ from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.published_backups import publish_repositories
 from fabfile.session.consul_client.published_services import fetch_published_services
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.application_record import ApplicationRecord, Commit
 from tests.support.consul.real_api import Api, real_consul
+from tests.support.kv_views import kv_view
 from tests.support.lock_client import managers
 from tests.support.samples.plans import parse_application
 from tests.unit.config.test_backups import BOTH, entry
@@ -152,12 +153,14 @@ def test_earlier_read_neither_overwrites_another_application_nor_outlives_the_lo
     with application_lock(operator.servers, "shop", "deploy", print) as lock:
         state = read_under_lock(operator.servers, lock)
         operator.deploy(site("blog"))
-        publish_application(Mock(), operator.servers, operator.plan(site("shop")), lock, state.entries)
+        publish_application(Mock(), operator.servers, operator.plan(site("shop")), lock, kv_view(state.entries))
         assert all(operator.read(app).specs for app in ("shop", "blog"))
         state = read_under_lock(operator.servers, lock)
         destroy_session(operator.servers, lock.fence.session)
         with pytest.raises(LockLostError):
-            publish_application(Mock(), operator.servers, operator.plan(site("shop", version=2)), lock, state.entries)
+            publish_application(
+                Mock(), operator.servers, operator.plan(site("shop", version=2)), lock, kv_view(state.entries)
+            )
         with pytest.raises(LockLostError):
             read_under_lock(operator.servers, lock)
 

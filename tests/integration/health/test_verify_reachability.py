@@ -19,7 +19,6 @@ from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.network import NetworkHealth
 from fabfile.health.reachability import Endpoint, probe_endpoints
 from fabfile.health.services import ServicesHealth
-from fabfile.session.consul_client.kv import KvEntry
 from fabfile.session.facts.addresses import HostAddress
 from fabfile.session.facts.model import UnmanagedFirewall
 from fabfile.session.ssh.execute import CommandResult
@@ -27,6 +26,7 @@ from fabfile.session.workspace.state import StateDirectory
 from nexus_agents.protocol import network
 from remote_agents.scripts.python import check_ports
 from tests.support.hosts.loopback_sshd import Sshd, make_remote, sshd
+from tests.support.kv_views import kv_view
 from tests.support.local_servers import free_ports
 from tests.support.samples.cluster import active, bare_facts, make_cluster
 
@@ -75,7 +75,7 @@ def test_missing_python_or_malformed_output_raises_host_error(code: int, out: by
 def routes_store(*_: object, **__: object) -> SimpleNamespace:
     """Return a KV store with a route to `web`."""
     value = json.dumps({"routes": [{"service": "web", "domain": "web.test"}]}).encode()
-    return SimpleNamespace(get=lambda key: KvEntry(key, value, index=1))
+    return SimpleNamespace(view=lambda key: kv_view({key: value}))
 
 
 def cluster_health(directory: Path, port: int = 1) -> ClusterHealth:

@@ -82,7 +82,7 @@ def host(consul: RealConsul, tmp_path: Path) -> Iterator[ManagerHost]:
         (settings / "orchestrator.json").write_text("{}")
         (settings / "secret-orchestrator-token").write_text("\n")
         manager.deploy(WEB, API)
-        manager.put(keys.previous_version_key("web"), OLDER)
+        manager.put(keys.PREVIOUS_VERSIONS.of("web"), OLDER)
         consul.call("DELETE", f"/v1/kv/{keys.PREVIOUS_VERSIONS}api")
         yield manager
 
@@ -90,28 +90,28 @@ def host(consul: RealConsul, tmp_path: Path) -> Iterator[ManagerHost]:
 @pytest.mark.parametrize("name", ["web", "api"])
 def test_bad_release_is_published_and_reverted(host: ManagerHost, name: str) -> None:
     """The bad version has another command and revision and no release command. The previous version is untouched."""
-    original, previous = host.get(keys.DESIRED_SERVICES), host.get(keys.previous_version_key(name))
+    original, previous = host.get(keys.DESIRED_SERVICES), host.get(keys.PREVIOUS_VERSIONS.of(name))
     host.arm_and_inject("bad-release", name)
     assert host.observe() == "present"
     old, bad = original["services"][name], host.spec(name)
     assert {key for key in old | bad if old.get(key) != bad.get(key)} == (
         {"command", "revision", "release"} if name == "web" else {"options", "revision"}
     )
-    assert host.get(keys.previous_version_key(name)) == previous
+    assert host.get(keys.PREVIOUS_VERSIONS.of(name)) == previous
     assert host.revert() == ("reverted",)
-    assert (host.get(keys.DESIRED_SERVICES), host.get(keys.previous_version_key(name))) == (original, previous)
+    assert (host.get(keys.DESIRED_SERVICES), host.get(keys.PREVIOUS_VERSIONS.of(name))) == (original, previous)
 
 
 def test_revert_preserves_deploy_made_during_fault(host: ManagerHost) -> None:
     """Covers both a new version of the target and a change to another service."""
     newer = Service(name="web", check=HealthCheck(kind=CheckKind.TCP), command=("run", "faster"), port=8080)
     host.arm_and_inject("bad-release", "web")
-    good = host.get(keys.previous_version_key("web"))
+    good = host.get(keys.PREVIOUS_VERSIONS.of("web"))
     host.deploy(newer)
     deployed = host.get(keys.DESIRED_SERVICES)
     assert host.observe() == "absent"
     assert host.revert() == ("reverted",)
-    assert (host.get(keys.DESIRED_SERVICES), host.get(keys.previous_version_key("web"))) == (deployed, good)
+    assert (host.get(keys.DESIRED_SERVICES), host.get(keys.PREVIOUS_VERSIONS.of("web"))) == (deployed, good)
 
     host.deploy(WEB, API)
     host.arm_and_inject("bad-release", "web")
@@ -153,7 +153,7 @@ def test_fault_counts_as_present_while_consul_is_unreachable(host: ManagerHost) 
     """The state is unknown, so the timer must try again."""
     host.arm_and_inject("bad-release", "web")
     host.deploy(WEB, API)
-    host.put(keys.previous_version_key("web"), OLDER)
+    host.put(keys.PREVIOUS_VERSIONS.of("web"), OLDER)
     assert host.observe() == "absent"
     text = host.script.read_text()
     host.script.write_text(text.replace(str(host.consul.socket), "/nonexistent/http.sock"))

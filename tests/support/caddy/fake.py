@@ -17,7 +17,7 @@ from nexus_agents.balancer.caddy.admin import CaddyAdmin
 from nexus_agents.balancer.publisher import Publisher
 from nexus_agents.common.consul import ConsulError
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.network import (
     ClusterHost,
     Endpoint,
@@ -30,6 +30,7 @@ from nexus_agents.protocol.network import (
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import PortMapping
 from tests.support.caddy.config_reader import SETTINGS, resolve_request, route, route_for, walk
+from tests.support.kv_views import kv_view
 
 BOTH_UPSTREAMS = "10.0.0.1:8080,10.0.0.2:8080"
 INVALID_PATH = "/rejected"  # a valid path that the fake rejects
@@ -91,8 +92,9 @@ class FakeConsul:
         self.failing: str | None = None  # a request fails when its path contains this
         self.requests: list[str] = []
 
-    def read(self, key: str, consistent: bool = False) -> tuple[int, Any]:
-        return self._respond(f"{key}{'?consistent' if consistent else ''}", to_data(self.routes))
+    def read(self, key: str, consistent: bool = False) -> Any:
+        routes = self._respond(f"{key}{'?consistent' if consistent else ''}", self.routes)[1]
+        return kv_view({key: routes}).get(keys.ROUTES)
 
     def get(self, path: str) -> tuple[int, Any]:
         hosts = {e.host: ClusterHost(address=e.host, roles=("worker",)) for pairs in self.health.values() for e, _ in pairs}
@@ -104,13 +106,13 @@ class FakeConsul:
         }
         values = {
             keys.NETWORK_TABLE: NetworkTable(version=self.version, hosts=hosts, services=services),
-            **{keys.health_key(host): self._host_health(host) for host in hosts},
+            **{keys.INSTANCE_HEALTH.of(host): self._host_health(host) for host in hosts},
             **self.overrides,
         }
         return self._respond(path, [{"Key": k, "Value": base64.b64encode(encode(v)).decode()} for k, v in values.items()])
 
     def put(self, path: str, value: Any) -> None:
-        assert path == f"/v1/kv/{keys.confirmation_key('b1', 'balancer')}"
+        assert path == f"/v1/kv/{keys.CONFIRMATIONS.of('b1', 'balancer')}"
         self.confirmed.append(value["serial"])
 
     def _host_health(self, host: str) -> HostHealth:

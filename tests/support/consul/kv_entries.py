@@ -6,8 +6,8 @@ import base64
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from fabfile.session.consul_client.kv import KvEntry
 from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.view import KvEntry
 
 
 def entry(key: str, value: object, session: str = "") -> KvEntry:

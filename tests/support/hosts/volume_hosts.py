@@ -148,7 +148,7 @@ class VolumeHosts:
 
     def placement(self, name: str) -> Any:
         """Return the stored placement, without the random ID of the last restore."""
-        stored = self.consul.entries.get(keys.volume_key(name), (0, None))[1]
+        stored = self.consul.entries.get(keys.VOLUMES.of(name), (0, None))[1]
         return {key: value for key, value in stored.items() if key != "restore_id"} if isinstance(stored, dict) else stored
 
     def context(self, name: str = "") -> VolumeContext:

@@ -6,10 +6,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from fabfile.health.backups import parse_backup_health
 from nexus_agents.common.consul import encode_value
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.backup_health import BackupHealth
+from nexus_agents.protocol.backup_health import BackupHealth, evaluate_backups
 from nexus_agents.protocol.backups import (
     CONSUL,
     BackupPolicies,
@@ -30,6 +29,7 @@ from nexus_agents.protocol.backups import (
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.volumes import VolumePlacement
 from tests.support.consul.kv_entries import from_api
+from tests.support.kv_views import kv_view
 
 DAY = 86_400.0
 DESTINATIONS = ("nearby", "offsite")
@@ -55,18 +55,18 @@ def backup_values(now: float) -> dict[str, Any]:
     """The volume `data` on w1 was backed up 4 minutes ago, and drilled 5 hours ago."""
     return {
         keys.BACKUP_POLICIES: policies(now - 9 * DAY),
-        keys.volume_key("data"): VolumePlacement(host="w1"),
-        keys.drill_record_key("data"): DrillRecord().with_result(DrillResult(host="w2", at=now - 5 * 3600, duration=41)),
-        **{keys.repository_status_key(v, d): repository_status(now - 240) for v in ("data", CONSUL) for d in DESTINATIONS},
+        keys.VOLUMES.of("data"): VolumePlacement(host="w1"),
+        keys.DRILL_RECORDS.of("data"): DrillRecord().with_result(DrillResult(host="w2", at=now - 5 * 3600, duration=41)),
+        **{keys.REPOSITORY_STATUS.of(v, d): repository_status(now - 240) for v in ("data", CONSUL) for d in DESTINATIONS},
     }
 
 
 def failing_values(now: float) -> dict[str, Any]:
     """Like `backup_values`, but `nearby` is now full and the last drill has failed."""
-    values, record = backup_values(now), keys.drill_record_key("data")
+    values, record = backup_values(now), keys.DRILL_RECORDS.of("data")
     return values | {
-        keys.backup_report_key("w1", "data"): failed_report(now),
-        keys.repository_status_key(CONSUL, "nearby"): repository_status(now - 240, FULL),
+        keys.BACKUP_REPORTS.of("w1", "data"): failed_report(now),
+        keys.REPOSITORY_STATUS.of(CONSUL, "nearby"): repository_status(now - 240, FULL),
         record: values[record].with_result(DrillResult(host="w2", at=now, destination="nearby", failure=LOAD_FAILED)),
     }
 
@@ -74,7 +74,7 @@ def failing_values(now: float) -> dict[str, Any]:
 def damaged_values(now: float) -> dict[str, Any]:
     """Like `backup_values`, but a check has found damage in `nearby`."""
     status = replace(repository_status(now - 240), findings=(Finding(kind=FindingKind.DAMAGED, at=now),))
-    return backup_values(now) | {keys.repository_status_key("data", "nearby"): status}
+    return backup_values(now) | {keys.REPOSITORY_STATUS.of("data", "nearby"): status}
 
 
 def unloadable_dump_values(now: float) -> dict[str, Any]:
@@ -82,8 +82,8 @@ def unloadable_dump_values(now: float) -> dict[str, Any]:
     before, result = policies(now), DrillResult(host="w2", at=now, destination="nearby")
     return backup_values(now) | {
         keys.BACKUP_POLICIES: replace(before, volumes={"data": replace(before.volumes["data"], continuous=DAY)}),
-        keys.drill_record_key("data"): DrillRecord().with_result(replace(result, failure=LOAD_FAILED)),
-        keys.drill_record_key(archive_name("data")): DrillRecord().with_result(result),
+        keys.DRILL_RECORDS.of("data"): DrillRecord().with_result(replace(result, failure=LOAD_FAILED)),
+        keys.DRILL_RECORDS.of(archive_name("data")): DrillRecord().with_result(result),
     }
 
 
@@ -92,6 +92,6 @@ def kv_entries(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def backup_health(values: Mapping[str, Any], now: float) -> BackupHealth:
-    health = parse_backup_health(from_api(kv_entries(values)), now)
+    health = evaluate_backups(kv_view(from_api(kv_entries(values))), now)
     assert health is not None
     return health

@@ -8,7 +8,6 @@ from fabfile.config.model.postgres import ENGINE, RECIPE, RECIPE_VARIABLE, VERSI
 from fabfile.health.postgres.model import MemberStatus, Role, Standby
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
-from fabfile.session.consul_client.kv import KvEntry
 from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
@@ -17,7 +16,8 @@ from nexus_agents.protocol.hosts import Drain
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, Remark, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Group, Replicas
-from tests.support.kv_snapshots import kv_snapshot
+from nexus_agents.protocol.view import KvEntry
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 
 HOSTS = ("m1", "w1", "w2")
@@ -56,11 +56,11 @@ def _consul(states: str, failing_proxy: str = "", recipe: int = RECIPE) -> tuple
     proxy_report = _READY if states.count("ready") + states.count("old") >= 2 else _FAILING_PROXY
     for (host, state), member in zip(by_host.items(), members, strict=True):
         if state in _REPORTS:
-            values[keys.assignment_key(host)] = Assignment(epoch=1, services={"db": proxy, member.name: member})
+            values[keys.ASSIGNMENTS.of(host)] = Assignment(epoch=1, services={"db": proxy, member.name: member})
             own = _FAILING_PROXY if host == failing_proxy else proxy_report
-            values[keys.report_key(host)] = WorkerReport(services={"db": own, member.name: _REPORTS[state]})
+            values[keys.REPORTS.of(host)] = WorkerReport(services={"db": own, member.name: _REPORTS[state]})
         elif state == "drained":
-            values[keys.drain_key(host)] = Drain()
+            values[keys.DRAINS.of(host)] = Drain()
         elif state == "stopped":
             values |= {keys.STOPS + name: {} for name in ("db", member.name)}
     return values, {host: state != "dead" for host, state in by_host.items()}
@@ -70,11 +70,11 @@ def database_health(states: str = "ready ready ready", *statuses: MemberStatus, 
     """Return what a command reads. `statuses` are those of the first members."""
     values, alive = _consul(states, recipe=recipe)
     checks = [{"Node": host, "CheckID": "serfHealth", "Status": "passing"} for host in HOSTS if alive[host]]
-    health = parse_services_health([KvEntry(key, encode(value), 1) for key, value in values.items()], checks)
+    health = parse_services_health(kv_view([KvEntry(key, encode(value), 1) for key, value in values.items()]), checks)
     return replace(health, primary="m1", member_statuses={f"db-{n}": status for n, status in enumerate(statuses, 1)})
 
 
 def database_cluster_state(states: str, failing_proxy: str = "") -> AlertInputs:
     """Return what the alerts agent reads. The proxy on the host `failing_proxy` fails its check."""
     values, alive = _consul(states, failing_proxy)
-    return AlertInputs(kv_snapshot(values), alive=alive)
+    return AlertInputs(kv_view(values), alive=alive)

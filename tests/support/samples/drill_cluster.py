@@ -11,7 +11,7 @@ from fabfile.config.placement.capacity import Workload
 from fabfile.config.services.parser import parse_services
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.session.facts.addresses import HostAddress
-from nexus_agents.protocol.keys import instance_name
+from nexus_agents.protocol.naming import instance_name
 from nexus_agents.protocol.network import ClusterHost
 from tests.support.samples.cluster import make_cluster
 

@@ -15,9 +15,9 @@ from fabfile.chaos.verdict.record import (
     Sample,
     TimelineEvent,
 )
-from fabfile.config.model.objective import Objective
 from fabfile.health.history import LeadershipTerm, PrimaryAction, Trace
 from nexus_agents.protocol.codec import MAX_TIMESTAMP
+from nexus_agents.protocol.objective import Objective
 
 TEXT = st.text(max_size=40)  # with control characters; a lone surrogate is in `drill_records.HOSTILE`
 NUMBER = st.floats(-1e12, 1e12, allow_nan=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.network import (
     ClusterHost,
@@ -40,19 +40,19 @@ def cluster_values(per_host: int = 2) -> dict[str, Any]:
     endpoints, ports = list[Endpoint](), (PortMapping(host=80, container=8080),)
     for host in ("w1", "w2"):
         addresses = HOSTS.hosts[host].instance_addresses()[:per_host]
-        instances = [(keys.instance_name("web", slot), address) for slot, address in enumerate(addresses, 1)]
+        instances = [(naming.instance_name("web", slot), address) for slot, address in enumerate(addresses, 1)]
         endpoints += [Endpoint(host=host, instance=n, revision="r1", address=a, port=80, ports=ports) for n, a in instances]
-        values[keys.assignment_key(host)] = Assignment(
-            epoch=3, services={n: replace(web, slot=keys.slot_of(n), address=a) for n, a in instances}
+        values[keys.ASSIGNMENTS.of(host)] = Assignment(
+            epoch=3, services={n: replace(web, slot=naming.slot_of(n), address=a) for n, a in instances}
         )
-        values[keys.report_key(host)] = WorkerReport(
+        values[keys.REPORTS.of(host)] = WorkerReport(
             at=REPORTED_AT, services={n: make_instance_report(address=a, passing=True) for n, a in instances}
         )
-        values[keys.health_key(host)] = HostHealth(
+        values[keys.INSTANCE_HEALTH.of(host)] = HostHealth(
             instances={n: InstanceHealth(revision="r1", address=a, passing=True) for n, a in instances}
         )
     entry = ServiceEntry(address=SERVICE_ADDRESS, aliases=("www",), endpoints=tuple(endpoints))
     values[keys.NETWORK_TABLE] = NetworkTable(version=VERSION, hosts=HOSTS.hosts, services={"web": entry})
     return values | {
-        keys.confirmation_key(n, agent): VERSION for n, h in HOSTS.hosts.items() for agent in h.confirming_agents
+        keys.CONFIRMATIONS.of(n, agent): VERSION for n, h in HOSTS.hosts.items() for agent in h.confirming_agents
     }

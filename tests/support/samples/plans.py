@@ -11,7 +11,6 @@ from typing import Any
 from fabfile.config.model.application import desired_application, with_application
 from fabfile.config.model.backups import with_repositories, with_volume_policies
 from fabfile.config.model.cluster import Cluster, Host
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
@@ -24,6 +23,7 @@ from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, 
 from fabfile.session.facts.model import Facts
 from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.postgres.plan import DatabaseChanges
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS
 
 

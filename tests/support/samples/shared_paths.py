@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 from fabfile.config.model.application import desired_application, with_application
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.conflicts import with_domain_owners
 from fabfile.deploy.plan.application import check_conflicts
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.samples.cluster import CLUSTER
 from tests.support.samples.plans import parse_application
 

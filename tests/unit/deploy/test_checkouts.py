@@ -10,7 +10,6 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import with_application
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
 from fabfile.deploy.delivery.release import Release
@@ -18,6 +17,7 @@ from fabfile.deploy.plan.application import check_conflicts, plan_application
 from fabfile.deploy.plan.model import Supply
 from fabfile.session.state.inventory import check_hosts_listed
 from fabfile.session.workspace.services_file import parse_services_text
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.plans import no_databases, parse_application, published_applications

@@ -106,7 +106,7 @@ class FakeConsul(Consul):
             name: make_instance_report(revision=spec.revision, passing=self.status == "passing")
             for name, spec in specs.items()
         }
-        for key, services in {keys.assignment_key("w1"): specs, keys.report_key("w1"): reports}.items():
+        for key, services in {keys.ASSIGNMENTS.of("w1"): specs, keys.REPORTS.of("w1"): reports}.items():
             self.put(key, encode({"epoch": 1, "services": services}))
 
     def desired(self) -> DesiredServices:
@@ -205,11 +205,11 @@ def test_service_that_is_added_again_has_no_previous_version(store: Any) -> None
 
 def deploy_reverted(store: Any, broken: Service) -> None:
     """Publish a version that the primary reverts to OLD."""
-    running = {key: store.values[key] for key in (keys.assignment_key("w1"), keys.report_key("w1"))}
+    running = {key: store.values[key] for key in (keys.ASSIGNMENTS.of("w1"), keys.REPORTS.of("w1"))}
     store.deploy(broken)
     store.values.update(running)
     record = Rollout(revision=broken.revision, state=RolloutState.REVERTED, previous=OLD.spec())
-    store.put(keys.rollout_key("web"), encode(record))
+    store.put(keys.ROLLOUTS.of("web"), encode(record))
 
 
 def test_rollback_while_reverted_keeps_the_running_version(store: Any) -> None:
@@ -241,7 +241,7 @@ def test_retry_applies_only_to_the_failed_revision(store: Any, revision: str, st
     store.deploy(OLD)
     deploy_reverted(store, NEW)
     retry_rollouts([store], {"web": revision})
-    record = decode(Rollout, store.values[keys.rollout_key("web")][1])
+    record = decode(Rollout, store.values[keys.ROLLOUTS.of("web")][1])
     assert (record.state, record.previous.revision) == (state, OLD.revision)
 
 
@@ -250,10 +250,10 @@ def test_deploys_during_a_stop_retain_the_version_that_last_ran(store: Any) -> N
     store.deploy(NEW)
     store.put(keys.STOPS + "web", "{}")
     for value in ("3", "4"):
-        store.delete(keys.assignment_key("w1"))
-        store.delete(keys.report_key("w1"))
+        store.delete(keys.ASSIGNMENTS.of("w1"))
+        store.delete(keys.REPORTS.of("w1"))
         store.deploy(replace(OLD, env={"A": value}))
-    assert decode(ServiceSpec, store.values[keys.previous_version_key("web")][1]) == NEW.spec()
+    assert decode(ServiceSpec, store.values[keys.PREVIOUS_VERSIONS.of("web")][1]) == NEW.spec()
 
 
 @pytest.mark.parametrize(("previous_source", "expected"), [("a", ["jobs"]), ("b", [])])

@@ -26,6 +26,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState
 from tests.support.consul.kv_entries import entry
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.samples.dashboard import SIX_HOSTS
 from tests.support.samples.plans import application_plan
@@ -156,7 +157,7 @@ def reading(state: str, revision: str, instance: str = "running") -> ServicesHea
     record = Rollout(revision="r2", state=RolloutState(state), previous=spec("r1"), failure=failure)
     desired = {"web": spec("r2"), "slow": replace(spec(low=0), name="slow")}
     entries = kv(desired, {"w1": {"web": spec(revision)}}, {"w1": {"web": report(instance, revision)}})
-    return parse_services_health([*entries, entry(keys.rollout_key("web"), record)], checks("@w1"))
+    return parse_services_health(kv_view([*entries, entry(keys.ROLLOUTS.of("web"), record)]), checks("@w1"))
 
 
 def follow(monkeypatch: pytest.MonkeyPatch, readings: dict[int, ServicesHealth], updated: str = "web") -> tuple[int, float]:

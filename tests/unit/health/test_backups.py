@@ -11,7 +11,6 @@ import pytest
 from fabfile.config.model.application import desired_application
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.postgres import Layout
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import desired_services
 from fabfile.config.services.parser import parse_services
 from fabfile.config.yaml.file_reader import null_reader
@@ -23,9 +22,10 @@ from fabfile.observe.doctor.model import Diagnostics
 from fabfile.storage.postgres.expand import with_layouts
 from nexus_agents.alerts.backup_rules import backup_conditions
 from nexus_agents.alerts.cluster_state import AlertInputs
-from nexus_agents.common.consul import KvSnapshot
+from nexus_agents.common.consul import parse_view
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import Condition
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.backups import (
     CONSUL,
     BackupReport,
@@ -40,6 +40,7 @@ from nexus_agents.protocol.backups import (
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.consul.kv_entries import from_api
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.samples.backup_health import (
     DAY,
@@ -55,7 +56,7 @@ from tests.support.samples.backup_health import (
 from tests.support.samples.cluster import CLUSTER
 from tests.support.samples.diagnostics import NOW, make_diagnostics, status
 
-NEARBY, REPORT = keys.repository_status_key("data", "nearby"), keys.backup_report_key("w1", "data")
+NEARBY, REPORT = keys.REPOSITORY_STATUS.of("data", "nearby"), keys.BACKUP_REPORTS.of("w1", "data")
 UNCONFIRMED = BackupReport(results={"nearby": BackupResult(at=NOW, snapshot=repository_status(NOW).newest)})
 CASES: dict[str, tuple[dict[str, Any], str]] = {
     "healthy": ({}, "ok"),
@@ -64,11 +65,11 @@ CASES: dict[str, tuple[dict[str, Any], str]] = {
     "just enabled": ({NEARBY: None, keys.BACKUP_POLICIES: policies(NOW - 60)}, "pending"),
     "never ran": ({NEARBY: None}, "overdue"),
     "a changed policy": ({NEARBY: repository_status(NOW - DAY), keys.BACKUP_POLICIES: policies(NOW)}, "overdue"),
-    "no data yet": ({NEARBY: None, keys.volume_key("data"): None}, "pending"),
+    "no data yet": ({NEARBY: None, keys.VOLUMES.of("data"): None}, "pending"),
     "an unconfirmed success": ({NEARBY: None, REPORT: UNCONFIRMED}, "overdue"),
     "a run that hangs": ({NEARBY: None, REPORT: BackupReport(running_since=NOW)}, "overdue"),
     "a failure on its host": ({REPORT: failed_report(NOW)}, "failed"),
-    "a failure on another host": ({keys.backup_report_key("w2", "data"): failed_report(NOW)}, "ok"),
+    "a failure on another host": ({keys.BACKUP_REPORTS.of("w2", "data"): failed_report(NOW)}, "ok"),
     "a failure before the last backup": ({REPORT: failed_report(NOW - DAY)}, "ok"),
     "a failing repository": ({NEARBY: repository_status(NOW, FULL), REPORT: UNCONFIRMED}, "failed"),
     "a corrupt report": ({REPORT: {"results": {"nearby": {"at": "x"}}}}, "ok"),
@@ -81,7 +82,7 @@ def diagnostics(values: dict[str, Any]) -> Diagnostics:
 
 
 def alerts(values: dict[str, Any], now: float = NOW) -> dict[str, Condition]:
-    cluster = AlertInputs(values=KvSnapshot(kv_entries(values)))
+    cluster = AlertInputs(values=parse_view(kv_entries(values)))
     return {c.id: c for c in backup_conditions(cluster, {"backup": 10, "restore_drill": 0}, now)}
 
 
@@ -128,7 +129,7 @@ def test_database_without_a_backup_is_a_note(members: int, setting: str, is_sche
     record = desired_application(CLUSTER, services, ApplicationRecord()).record
     values = {keys.DESIRED_SERVICES: desired_services(services), f"{keys.APPLICATIONS}default": record}
     consul = ConsulStatus(
-        services_health=parse_services_health(from_api(kv_entries(values)), []),
+        services_health=parse_services_health(kv_view(from_api(kv_entries(values))), []),
         backups=backup_health(backup_values(NOW), NOW) if is_scheduled else None,
     )
     notes = ClusterHealth(CLUSTER, consul, ()).notes
@@ -184,7 +185,7 @@ def test_failures_do_not_hide_the_last_successes() -> None:
 
 
 def test_failed_manual_drill_is_a_problem_until_one_passes_in_the_same_destination() -> None:
-    record = keys.drill_record_key("data")
+    record = keys.DRILL_RECORDS.of("data")
     values = backup_values(NOW) | {keys.BACKUP_POLICIES: policies(NOW, None), record: failing_values(NOW)[record]}
     for destination in ("offsite", "nearby"):
         assert (len(diagnostics(values).health.problems), list(alerts(values))) == (1, ["restore_drill:data"])
@@ -193,7 +194,7 @@ def test_failed_manual_drill_is_a_problem_until_one_passes_in_the_same_destinati
 
 
 def test_cluster_without_services_needs_no_snapshot() -> None:
-    assert not alerts(backup_values(NOW) | {keys.repository_status_key(CONSUL, "nearby"): RepositoryStatus(checked_at=NOW)})
+    assert not alerts(backup_values(NOW) | {keys.REPOSITORY_STATUS.of(CONSUL, "nearby"): RepositoryStatus(checked_at=NOW)})
 
 
 def test_leftover_reports_are_ignored_once_backups_are_disabled() -> None:

@@ -10,8 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.health.history import ELECTED, RESIGNED, LoggedEvent, PrimaryAction, parse_actions, parse_event
+from fabfile.health.history import ELECTED, RESIGNED, LoggedEvent, PrimaryAction, parse_actions
 from nexus_agents.protocol.leadership import Event, EventKind
+from tests.support.kv_views import logged_event
 from tests.support.primary_history import check_history
 
 
@@ -149,9 +150,9 @@ def test_parse_actions_sorts_events_by_index() -> None:
 def test_malformed_events_fail_the_check() -> None:
     """A history with gaps cannot prove consistency."""
     event = {"at": 5.0, "epoch": 2, "host": "m1", "session": "s", "kind": "place", "text": "x"}
-    election = parse_event(4, json.dumps({**event, "kind": "elected"}))
+    election = logged_event(4, json.dumps({**event, "kind": "elected"}))
     cases = (event, {**event, "epoch": "2"}, {k: v for k, v in event.items() if k != "session"})
-    results = [check_history(parse_actions([election, parse_event(9, json.dumps(case))])) for case in cases]
+    results = [check_history(parse_actions([election, logged_event(9, json.dumps(case))])) for case in cases]
     assert [bool(findings) for findings in results] == [False, True, True]
 
 

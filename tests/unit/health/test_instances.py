@@ -27,22 +27,23 @@ from nexus_agents.protocol.reports import InstanceState, RecentRestarts, WorkerR
 from nexus_agents.protocol.service_health import Availability, ServiceVerdict
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.consul.kv_entries import entry, to_api
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.samples.network import REPORTED_AT, SERVICE_ADDRESS, VERSION, cluster_values
 from tests.unit.health.test_services import checks
 
 ALIVE = "@w1 @w2 @lb1"
-BALANCER = keys.confirmation_key("lb1", "balancer")
+BALANCER = keys.CONFIRMATIONS.of("lb1", "balancer")
 CRASH_LOOP = RecentRestarts(count=3, crash_loop=True)
 ON_EVERY_WORKER: dict[str, Any] = {
     keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec(replicas=Replicas(all=True))})
 }
-UNASSIGNED = {keys.assignment_key(host): Assignment(epoch=1, services={}) for host in ("w1", "w2")}
+UNASSIGNED = {keys.ASSIGNMENTS.of(host): Assignment(epoch=1, services={}) for host in ("w1", "w2")}
 
 
 def read(changes: Mapping[str, Any] | None = None, health: str = ALIVE, per_host: int = 2) -> ServicesHealth:
     values = {**cluster_values(per_host), **(changes or {})}
-    return parse_services_health([entry(key, value) for key, value in values.items()], checks(health))
+    return parse_services_health(kv_view([entry(key, value) for key, value in values.items()]), checks(health))
 
 
 def alert_verdict(changes: dict[str, Any], health: str) -> ServiceVerdict:
@@ -58,9 +59,9 @@ def shortfall(count: int) -> dict[str, HostRequestStatus]:
 
 def reporting(name: str, **fields: Any) -> dict[str, WorkerReport]:
     """Change or add one instance in the report of w1."""
-    report = cluster_values()[keys.report_key("w1")]
+    report = cluster_values()[keys.REPORTS.of("w1")]
     instance = replace(report.services.get(name, report.services["web"]), **fields)
-    return {keys.report_key("w1"): replace(report, services={**report.services, name: instance})}
+    return {keys.REPORTS.of("w1"): replace(report, services={**report.services, name: instance})}
 
 
 @pytest.mark.parametrize(
@@ -96,7 +97,7 @@ def test_status_and_alerts_count_the_same_instances(changes: dict[str, Any], hea
         pytest.param(ON_EVERY_WORKER, "", 4, Availability.DOWN, id="all, every host down"),
         pytest.param(ON_EVERY_WORKER | UNASSIGNED, ALIVE, 1, Availability.DOWN, id="all, unassigned"),
         pytest.param(
-            ON_EVERY_WORKER | UNASSIGNED | {keys.drain_key("w1"): {}}, ALIVE, 0, Availability.STOPPED, id="all, drained"
+            ON_EVERY_WORKER | UNASSIGNED | {keys.DRAINS.of("w1"): {}}, ALIVE, 0, Availability.STOPPED, id="all, drained"
         ),
     ],
 )
@@ -116,7 +117,7 @@ def test_addresses_come_from_the_primary() -> None:
 
 
 def test_drain_lists_services_and_not_instances() -> None:
-    assert [service.name for service in read({keys.drain_key("w1"): {}}).drained[0].remaining] == ["web"]
+    assert [service.name for service in read({keys.DRAINS.of("w1"): {}}).drained[0].remaining] == ["web"]
 
 
 @pytest.mark.parametrize("columns", [80, 120])
@@ -148,8 +149,8 @@ def serve(monkeypatch: pytest.MonkeyPatch, *readings: ServicesHealth) -> Mock:
     [
         ({BALANCER: replace(VERSION, serial=1)}, "nexus-balancer on lb1"),
         ({BALANCER: TableVersion(epoch=99)}, "nexus-balancer on lb1"),
-        ({keys.confirmation_key("w2", "router"): None}, "nexus-router on w2"),
-        ({keys.health_key("w1"): HostHealth()}, "nexus-worker on w1"),
+        ({keys.CONFIRMATIONS.of("w2", "router"): None}, "nexus-router on w2"),
+        ({keys.INSTANCE_HEALTH.of("w1"): HostHealth()}, "nexus-worker on w1"),
     ],
 )
 def test_wait_needs_routing(monkeypatch: pytest.MonkeyPatch, changes: dict[str, Any], awaited: str) -> None:
@@ -169,7 +170,9 @@ def test_wait_ignores_dead_hosts_and_later_tables(monkeypatch: pytest.MonkeyPatc
 
 
 def test_restart_waits_for_its_own_instance(monkeypatch: pytest.MonkeyPatch) -> None:
-    fetch = serve(monkeypatch, read(reporting("web.2", passing=False)), read({keys.health_key("w1"): HostHealth()}), read())
+    fetch = serve(
+        monkeypatch, read(reporting("web.2", passing=False)), read({keys.INSTANCE_HEALTH.of("w1"): HostHealth()}), read()
+    )
     remote = Mock(run_script=Mock(return_value=Mock(code=0)))
     wait.restart_instance(Mock(__getitem__=lambda *_: remote), "web", read().services[0].instances[1], 60)
     assert (remote.run_script.call_args.args[2], fetch.call_count) == ("web.2", 3)
@@ -188,4 +191,4 @@ def test_exec_prefers_a_healthy_instance_unless_a_slot_is_given(monkeypatch: pyt
 
 def test_balancer_need_not_confirm_before_services_are_published() -> None:
     entries = [entry(key, value) for key, value in cluster_values().items() if key not in (BALANCER, keys.DESIRED_SERVICES)]
-    assert parse_services_health(entries, checks(ALIVE)).network.unconfirmed() == []
+    assert parse_services_health(kv_view(entries), checks(ALIVE)).network.unconfirmed() == []

@@ -15,6 +15,7 @@ from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus
 from nexus_agents.protocol.reports import InstanceState
 from tests.support.consul.kv_entries import entry
+from tests.support.kv_views import kv_view
 
 DRAIN = Drain(since=100, requested_by="ann@laptop", reason="a new disk")
 EMPTY_HOST = DrainedHost("w1", "a new disk", "ann@laptop", 100.0, acknowledged=True)
@@ -23,9 +24,9 @@ EMPTY_HOST = DrainedHost("w1", "a new disk", "ann@laptop", 100.0, acknowledged=T
 def parse_host(remaining: dict[str, Any] | None, assigned: str = "", reported: str = "", **drain: Any) -> DrainedHost:
     """Parse the drain of w1. `remaining` is the primary's list, or None if it has not acknowledged the drain."""
     acknowledged = {} if remaining is None else {"w1/drained": {"text": "", "allow_downtime": False, "remaining": remaining}}
-    values = {keys.drain_key("w1"): to_data(replace(DRAIN, **drain))}
+    values = {keys.DRAINS.of("w1"): to_data(replace(DRAIN, **drain))}
     status = from_data(HostRequestStatus, {"requests": acknowledged})
-    [host] = parse_drained_hosts(values, status, {"w1": assigned.split()}, {"w1": reported.split()})
+    [host] = parse_drained_hosts(kv_view(values), status, {"w1": assigned.split()}, {"w1": reported.split()})
     return host
 
 
@@ -68,12 +69,12 @@ def test_drain_text_has_details_and_escapes_control_characters() -> None:
 @pytest.mark.parametrize(("health", "remaining"), [("passing", ["web"]), ("critical", []), (None, [])])
 def test_drain_ignores_report_of_dead_or_departed_host(health: str | None, remaining: list[str]) -> None:
     entries = [
-        entry(keys.drain_key("w1"), DRAIN),
+        entry(keys.DRAINS.of("w1"), DRAIN),
         entry(keys.HOST_REQUEST_STATUS, {"requests": {"w1/drained": {"allow_downtime": False}}}),
-        entry(keys.report_key("w1"), {"services": {"web": {"state": "stopping"}}}),
+        entry(keys.REPORTS.of("w1"), {"services": {"web": {"state": "stopping"}}}),
     ]
     checks = [{"Node": "w1", "CheckID": "serfHealth", "ServiceID": "", "Status": health}] if health else []
-    assert [s.name for s in parse_services_health(entries, checks).drained[0].remaining] == remaining
+    assert [s.name for s in parse_services_health(kv_view(entries), checks).drained[0].remaining] == remaining
 
 
 def test_paused_host_does_not_block_convergence_and_is_listed() -> None:

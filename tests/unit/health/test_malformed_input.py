@@ -11,11 +11,12 @@ from hypothesis import strategies as st
 
 from fabfile.common.errors import HostError, parsing_host_data
 from fabfile.health.commands import _print_event
-from fabfile.health.history import ELECTED, parse_actions, parse_event
+from fabfile.health.history import ELECTED, parse_actions
 from fabfile.health.services_parser import parse_services_health
-from fabfile.session.consul_client.kv import KvEntry
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.view import KvEntry
 from tests.support.consul.kv_entries import entry
+from tests.support.kv_views import kv_view, logged_event
 from tests.support.primary_history import check_history
 
 JSON: st.SearchStrategy[Any] = st.recursive(
@@ -48,9 +49,9 @@ JSON: st.SearchStrategy[Any] = st.recursive(
 )
 KEYS = (
     keys.DESIRED_SERVICES,
-    keys.assignment_key("m1"),
+    keys.ASSIGNMENTS.of("m1"),
     keys.ASSIGNMENTS,
-    keys.report_key("m1"),
+    keys.REPORTS.of("m1"),
     keys.REPLICA_COUNTS,
     keys.PRIMARY_LOCK,
     keys.EPOCH,
@@ -60,8 +61,8 @@ DESIRED = {
 }
 VALID = {
     keys.DESIRED_SERVICES: DESIRED,
-    keys.assignment_key("m1"): {"epoch": 1, "services": {"web": {}}},
-    keys.report_key("m1"): {"services": {"web": {"state": "running", "passing": True, "revision": "r"}}},
+    keys.ASSIGNMENTS.of("m1"): {"epoch": 1, "services": {"web": {}}},
+    keys.REPORTS.of("m1"): {"services": {"web": {"state": "running", "passing": True, "revision": "r"}}},
 }
 CHECKS = [
     {"Node": "m1", "ServiceID": "", "CheckID": "serfHealth", "Status": "passing"},
@@ -77,11 +78,11 @@ RAW_VALUES = JSON.map(lambda value: json.dumps(value).encode()) | st.binary(max_
 
 
 @given(st.dictionaries(st.sampled_from(KEYS), RAW_VALUES, max_size=4))
-@example({keys.report_key("m1"): b"[" * 200_000})
+@example({keys.REPORTS.of("m1"): b"[" * 200_000})
 @example({keys.EPOCH: b"9" * 5000})
 def test_services_health_tolerates_corrupt_values(corrupt: dict[str, bytes]) -> None:
     valid = {key: json.dumps(value).encode() for key, value in VALID.items()}
-    health = parse_services_health(entries({**valid, **corrupt}), CHECKS)
+    health = parse_services_health(kv_view(entries({**valid, **corrupt})), CHECKS)
     assert json.dumps([service.json() for service in health.services])
     assert f"{health.epoch}"
     assert health.primary is None or isinstance(health.primary, str)
@@ -90,7 +91,7 @@ def test_services_health_tolerates_corrupt_values(corrupt: dict[str, bytes]) -> 
 
 def test_corrupt_report_does_not_hide_other_reports() -> None:
     valid = {key: json.dumps(value).encode() for key, value in VALID.items()}
-    health = parse_services_health(entries({**valid, keys.report_key("w9"): b"{"}), CHECKS)
+    health = parse_services_health(kv_view(entries({**valid, keys.REPORTS.of("w9"): b"{"})), CHECKS)
     assert [(s.name, s.passing, s.is_converged) for s in health.services] == [("web", 1, True)]
 
 
@@ -102,18 +103,18 @@ FIELDS = st.dictionaries(st.sampled_from(sorted(EVENT)), JSON)
 
 @given(JSON | FIELDS | FIELDS.map(lambda changed: {**EVENT, **changed}))
 def test_corrupt_event_can_be_printed(value: Any) -> None:
-    event = parse_event(7, json.dumps(value))
+    event = logged_event(7, json.dumps(value))
     assert event.order == 7
     _print_event(event, False)
     _print_event(event, True)
-    assert parse_event(7, json.dumps(EVENT)).json() == {**EVENT, "order": 7}
+    assert logged_event(7, json.dumps(EVENT)).json() == {**EVENT, "order": 7}
 
 
 @pytest.mark.parametrize("text", [None, "", b"{", "[1]", "[" * 200_000, b"\xff"])
 def test_corrupt_event_fails_history_check(text: str | bytes | None) -> None:
-    valid = parse_event(1, json.dumps(EVENT))
+    valid = logged_event(1, json.dumps(EVENT))
     assert check_history(parse_actions([valid])) == ()
-    assert check_history(parse_actions([valid, parse_event(2, text)]))
+    assert check_history(parse_actions([valid, logged_event(2, text)]))
 
 
 @given(JSON)

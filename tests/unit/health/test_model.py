@@ -245,7 +245,7 @@ def test_error_code_marks_agent_as_failing_regardless_of_text(code: int) -> None
 
 
 def test_agent_with_rejected_token_is_a_problem() -> None:
-    text = f"cannot read {keys.assignment_key('m2')} since 2026-11-25 03:00:00 UTC: 403 ACL not found"
+    text = f"cannot read {keys.ASSIGNMENTS.of('m2')} since 2026-11-25 03:00:00 UTC: 403 ACL not found"
     health = evaluate(facts=facts_with_status(text, errno.EACCES))
     assert health.problems == (f"m2: nexus-worker {text}",)
     [host] = [h for h in json.loads(json.dumps(health.json()))["hosts"] if h["name"] == "m2"]
@@ -259,7 +259,7 @@ def test_agent_with_normal_or_empty_status_is_healthy(text: str) -> None:
 
 def test_agent_errors_are_suppressed_without_raft_leader() -> None:
     """No agent can write without a leader, so one problem is enough."""
-    facts = facts_with_status(f"cannot write {keys.report_key('m2')} since 2026-11-25 03:00:00 UTC: 500 No cluster leader")
+    facts = facts_with_status(f"cannot write {keys.REPORTS.of('m2')} since 2026-11-25 03:00:00 UTC: 500 No cluster leader")
     assert evaluate(replace(HEALTHY, leader=None), facts).problems == ("the cluster has no Raft leader",)
 
 

@@ -9,15 +9,15 @@ import pytest
 from fabfile.common.errors import RefusedError
 from fabfile.health import primary
 from fabfile.health.services import ServicesHealth
-from fabfile.session.consul_client.kv import KvEntry
 from fabfile.session.ssh.consul_http import HttpResponse
+from nexus_agents.protocol.view import KvEntry, KvView
 
 
 def promote(monkeypatch: pytest.MonkeyPatch, *terms: tuple[str, int]) -> int:
     """Promote m3 and return its epoch. `terms` has the primary and the epoch before and after each request."""
     healths = [ServicesHealth(primary=host, epoch=epoch) for host, epoch in terms]
     monkeypatch.setattr(primary, "_consul_with_leader", Mock())
-    monkeypatch.setattr(primary, "KvStore", lambda _: Mock(get=KvEntry, watch_prefix=lambda _: [[]]))
+    monkeypatch.setattr(primary, "KvStore", lambda _: Mock(get=KvEntry, watch_prefix=lambda _: [KvView()]))
     monkeypatch.setattr(primary, "fetch_services_health", Mock(side_effect=healths))
     return primary.promote_manager(MagicMock(), "m3")[0]
 

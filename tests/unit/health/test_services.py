@@ -13,14 +13,15 @@ from hypothesis import strategies as st
 
 from fabfile.health.services import HeldVolume, InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.health.services_parser import KV_PREFIXES, parse_services_health
-from fabfile.session.consul_client.kv import KvEntry
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
 from nexus_agents.protocol.spec import Replicas, ServiceSpec, VolumeMount
+from nexus_agents.protocol.view import KvEntry
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from tests.support.consul.kv_entries import entry
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_instance_report, make_spec
 
 Specs = Mapping[str, object]
@@ -37,8 +38,8 @@ def report(state: str = "running", revision: str = "r1", note: str = "", passing
 
 def kv(desired: Specs, assignments: Hosts, reports: Hosts, scale: object = None) -> list[KvEntry]:
     entries = [entry(keys.DESIRED_SERVICES, {"services": desired})]
-    entries += [entry(keys.assignment_key(h), {"epoch": 1, "services": o}) for h, o in assignments.items()]
-    entries += [entry(keys.report_key(h), {"epoch": 1, "at": 0, "services": r}) for h, r in reports.items()]
+    entries += [entry(keys.ASSIGNMENTS.of(h), {"epoch": 1, "services": o}) for h, o in assignments.items()]
+    entries += [entry(keys.REPORTS.of(h), {"epoch": 1, "at": 0, "services": r}) for h, r in reports.items()]
     return [*entries, entry(keys.REPLICA_COUNTS, scale)] if scale is not None else entries
 
 
@@ -48,7 +49,7 @@ def checks(text: str) -> list[dict[str, Any]]:
     for item in text.split():
         instance, _, status = item.partition("!")
         service, host = instance.split("@")
-        ids = {"CheckID": f"service:{keys.instance_id(service)}", "ServiceID": keys.instance_id(service)}
+        ids = {"CheckID": f"service:{naming.instance_id(service)}", "ServiceID": naming.instance_id(service)}
         result.append(
             {"Node": host, "Status": status or "passing", **(ids if service else {"CheckID": "serfHealth", "ServiceID": ""})}
         )
@@ -56,7 +57,7 @@ def checks(text: str) -> list[dict[str, Any]]:
 
 
 def parse_service(desired: Specs, assignments: Hosts, reports: Hosts, health: str, scale: object = None) -> ServiceHealth:
-    [service] = parse_services_health(kv(desired, assignments, reports, scale), checks(health)).services
+    [service] = parse_services_health(kv_view(kv(desired, assignments, reports, scale)), checks(health)).services
     return service
 
 
@@ -87,32 +88,32 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.APPLICATIONS + "shop",
         keys.ROUTES,
         keys.STOP_STATUS,
-        keys.assignment_key("w1"),
-        keys.report_key("w1"),
+        keys.ASSIGNMENTS.of("w1"),
+        keys.REPORTS.of("w1"),
         keys.REPLICA_COUNTS,
         keys.PLACEMENT_FAILURES,
         keys.BLOCKED_SERVICES,
         keys.SHORTAGES,
         keys.VOLUMES,
-        keys.standby_report_key("w1", "shop"),
+        keys.STANDBY_REPORTS.of("w1", "shop"),
         keys.PRIMARY_LOCK,
         keys.EPOCH,
         keys.RELEASES,
-        keys.restart_request_key("web"),
-        keys.rollout_key("web"),
-        keys.approved_version_key("web"),
-        keys.job_key("backup"),
-        keys.drain_key("w1"),
+        keys.RESTART_REQUESTS.of("web"),
+        keys.ROLLOUTS.of("web"),
+        keys.APPROVED_VERSIONS.of("web"),
+        keys.JOBS.of("backup"),
+        keys.DRAINS.of("w1"),
         keys.HOST_REQUEST_STATUS,
         keys.DRILL_HOLD,
         keys.ANONYMOUS_VOLUMES,
         keys.STALE_REPORTS,
         keys.NETWORK_TABLE,
-        keys.confirmation_key("w1", "router"),
+        keys.CONFIRMATIONS.of("w1", "router"),
         keys.DNS_STATUS,
         keys.OWNERSHIP,
         keys.ADDRESS_LEDGER,
-        keys.delivery_report_key("w1"),
+        keys.DELIVERY_REPORTS.of("w1"),
         keys.RESPONSES + "lb1",
         keys.APPLICATION_LOCKS + "shop",
     )
@@ -138,7 +139,7 @@ def test_passing_instance_of_desired_revision_is_converged() -> None:
 )
 def test_anonymous_volumes_are_listed_without_affecting_convergence(stored: object, directories: tuple[str, ...]) -> None:
     [service] = parse_services_health(
-        [*kv(WEB, ON_W1, RUNNING_ON_W1), entry(keys.ANONYMOUS_VOLUMES, stored)], checks(ALL_PASSING)
+        kv_view([*kv(WEB, ON_W1, RUNNING_ON_W1), entry(keys.ANONYMOUS_VOLUMES, stored)]), checks(ALL_PASSING)
     ).services
     assert (service.anonymous_volumes, service.is_converged) == (directories, True)
 
@@ -200,7 +201,7 @@ def test_removed_service_is_listed_while_still_assigned() -> None:
     service = parse_service({}, ON_W1, RUNNING_ON_W1, ALL_PASSING)
     assert (service.name, service.desired, service.passing, service.is_converged) == ("web", 0, 1, False)
     assert not service.instances[0].current
-    assert parse_services_health(kv({}, {"w1": {}}, RUNNING_ON_W1), checks(ALL_PASSING)).services == ()
+    assert parse_services_health(kv_view(kv({}, {"w1": {}}, RUNNING_ON_W1)), checks(ALL_PASSING)).services == ()
 
 
 def test_unassigned_service_is_listed_as_not_converged() -> None:
@@ -210,7 +211,7 @@ def test_unassigned_service_is_listed_as_not_converged() -> None:
 
 def test_services_and_instances_are_sorted_by_name() -> None:
     assignments = {h: {"b": spec(), "a": spec()} for h in ("w2", "w10", "w1")}
-    health = parse_services_health(kv({"b": spec(), "a": spec()}, assignments, {}), [])
+    health = parse_services_health(kv_view(kv({"b": spec(), "a": spec()}, assignments, {})), [])
     assert [s.name for s in health.services] == ["a", "b"]
     assert [i.host for i in health.services[0].instances] == ["w1", "w10", "w2"]
 
@@ -249,12 +250,14 @@ def test_json_has_documented_keys() -> None:
 )
 def test_primary_is_holder_of_lock_session(entries: list[KvEntry], services_health: ServicesHealth) -> None:
     """A lock value without a session names a former primary. The epoch has its own key."""
-    assert parse_services_health(entries, []) == services_health
+    assert parse_services_health(kv_view(entries), []) == services_health
 
 
 def test_entries_may_be_an_iterator() -> None:
     entries = [entry(keys.PRIMARY_LOCK, PrimaryLock(host="m1", epoch=7), "s-1"), *kv(WEB, ON_W1, RUNNING_ON_W1)]
-    assert parse_services_health(iter(entries), checks(ALL_PASSING)) == parse_services_health(entries, checks(ALL_PASSING))
+    assert parse_services_health(kv_view(iter(entries)), checks(ALL_PASSING)) == parse_services_health(
+        kv_view(entries), checks(ALL_PASSING)
+    )
 
 
 @pytest.mark.parametrize(
@@ -276,8 +279,8 @@ def test_entries_may_be_an_iterator() -> None:
 )
 def test_corrupt_report_affects_only_its_own_instance(value: bytes) -> None:
     assignments = {**ON_W1, "w2": {"web": spec()}}
-    entries = [*kv({"web": spec(low=2)}, assignments, RUNNING_ON_W1), entry(keys.report_key("w2"), value)]
-    [web] = parse_services_health(entries, checks(f"{ALL_PASSING} @w2")).services
+    entries = [*kv({"web": spec(low=2)}, assignments, RUNNING_ON_W1), entry(keys.REPORTS.of("w2"), value)]
+    [web] = parse_services_health(kv_view(entries), checks(f"{ALL_PASSING} @w2")).services
     assert web.instances[0] == InstanceHealth("w1", InstanceState.RUNNING, True, True)
     assert (web.instances[1].host, web.instances[1].passing) == ("w2", False)
 
@@ -329,7 +332,7 @@ def test_converged_implies_all_instances_passing(desired: int | None, instances:
 )
 def test_waiting_reason_is_read_and_escaped(stored: Any, reason: str) -> None:
     entries = [*kv(WEB, ON_W1, RUNNING_ON_W1), entry(keys.BLOCKED_SERVICES, stored)]
-    [service] = parse_services_health(entries, checks("@w1!critical")).services
+    [service] = parse_services_health(kv_view(entries), checks("@w1!critical")).services
     assert (service.waiting_reason, service.json()["waiting_reason"], service.is_converged) == (
         reason,
         reason or None,
@@ -341,12 +344,16 @@ def test_placement_backoff_is_listed_without_affecting_convergence() -> None:
     entries = kv(WEB, ON_W1, RUNNING_ON_W1)
     reason = "not ready for 60 s: its check: 503"
     stored = {"web": {"w2": {"revision": "r1", "until": 1, "reason": reason}, "w3": "?"}, "gone": {}}
-    [service] = parse_services_health([*entries, entry(keys.PLACEMENT_FAILURES, stored)], checks(ALL_PASSING)).services
+    [service] = parse_services_health(
+        kv_view([*entries, entry(keys.PLACEMENT_FAILURES, stored)]), checks(ALL_PASSING)
+    ).services
     assert service.backoff_hosts == (("w2", reason),)
     assert service.is_converged
     assert service.json()["placement_failures"] == [{"host": "w2", "reason": reason}]
     for corrupt in (["?"], {"web": ["?"]}, {"web": "?"}):
-        [service] = parse_services_health([*entries, entry(keys.PLACEMENT_FAILURES, corrupt)], checks(ALL_PASSING)).services
+        [service] = parse_services_health(
+            kv_view([*entries, entry(keys.PLACEMENT_FAILURES, corrupt)]), checks(ALL_PASSING)
+        ).services
         assert service.backoff_hosts == ()
 
 
@@ -363,12 +370,12 @@ def test_placement_backoff_is_listed_without_affecting_convergence() -> None:
 def test_running_release_command_of_desired_revision_is_reported(record: object, host: str) -> None:
     """A release assignment must not be mistaken for an instance assignment."""
     entries = [
-        entry(keys.release_assignment_key("w1"), {"epoch": 1, "releases": {}}),
+        entry(keys.RELEASE_ASSIGNMENTS.of("w1"), {"epoch": 1, "releases": {}}),
         *kv(WEB, {"w1": WEB}, {"w1": {"web": report()}}),
-        entry(keys.release_assignment_key("w1"), {"epoch": 1, "releases": {}}),
-        entry(keys.release_key("web"), record),
+        entry(keys.RELEASE_ASSIGNMENTS.of("w1"), {"epoch": 1, "releases": {}}),
+        entry(keys.RELEASES.of("web"), record),
     ]
-    [service] = parse_services_health(entries, checks(ALL_PASSING)).services
+    [service] = parse_services_health(kv_view(entries), checks(ALL_PASSING)).services
     assert (service.release_command_host, service.passing) == (host, 1)
 
 
@@ -422,9 +429,9 @@ def test_pull_progress_comes_from_fields(fields: dict[str, Any], layers: tuple[i
 )
 def test_held_volume_names_its_command(hold: VolumeHold | None, held: HeldVolume | None) -> None:
     specs = {"db": make_spec("db", volumes=(VolumeMount(source="data", target="/data"),)), **WEB}
-    entries = [*kv(specs, {}, {}), entry(keys.volume_key("data"), VolumePlacement(host="w1", hold=hold))]
+    entries = [*kv(specs, {}, {}), entry(keys.VOLUMES.of("data"), VolumePlacement(host="w1", hold=hold))]
     entries.append(replace(entry(keys.APPLICATION_LOCKS + "default", {}), session="running"))
-    assert [service.held_volume for service in parse_services_health(entries, []).services] == [held, None]
+    assert [service.held_volume for service in parse_services_health(kv_view(entries), []).services] == [held, None]
 
 
 @pytest.mark.parametrize("health", ["@w1!critical", "@w2"], ids=["failed", "left"])
@@ -448,6 +455,6 @@ def test_last_report_of_host_that_is_down_is_not_shown(state: str, health: str) 
 def test_host_is_fetching_only_while_it_is_up_and_has_not_failed() -> None:
     causes = {"w1": "fetching", "w2": "disk-full", "w3": "fetching"}
     entries = [
-        entry(keys.delivery_report_key(h), {"present": [], "missing": {"a": {"cause": c}}}) for h, c in causes.items()
+        entry(keys.DELIVERY_REPORTS.of(h), {"present": [], "missing": {"a": {"cause": c}}}) for h, c in causes.items()
     ]
-    assert parse_services_health(entries, checks("@w1 @w2 @w3!critical @w4")).fetching == {"w1"}
+    assert parse_services_health(kv_view(entries), checks("@w1 @w2 @w3!critical @w4")).fetching == {"w1"}

@@ -16,6 +16,7 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.jobs import ActiveRun, JobResult, JobState, PastRun
 from nexus_agents.protocol.spec import Schedule
 from tests.support.consul.kv_entries import entry
+from tests.support.kv_views import kv_view
 from tests.unit.health.test_services import checks, kv, report, spec
 
 JOB = {"job": replace(spec(low=0), schedule=Schedule(text="0 3 * * *", time_zone="Europe/Berlin"))}
@@ -31,8 +32,8 @@ JSON = st.recursive(SCALARS, lambda inner: st.lists(inner, max_size=3) | st.dict
 
 def test_job_run_is_not_counted_as_instance() -> None:
     """A job is converged whether or not it is running, so a deploy never waits for it."""
-    entries = [*kv(JOB, {"w2": JOB}, {"w2": {"job": report()}}), entry(keys.job_key("job"), STATE)]
-    [service] = parse_services_health(entries, checks("@w2")).services
+    entries = [*kv(JOB, {"w2": JOB}, {"w2": {"job": report()}}), entry(keys.JOBS.of("job"), STATE)]
+    [service] = parse_services_health(kv_view(entries), checks("@w2")).services
     assert (service.instances, service.is_converged, service.desired) == ((), True, 0)
     assert service.job == JobHealth(
         "0 3 * * *",
@@ -67,12 +68,12 @@ def test_skipped_and_stopped_runs_do_not_change_a_jobs_health(newest_first: str,
 
 
 def test_service_without_schedule_is_not_a_job() -> None:
-    assert parse_jobs({"web": spec()}, {keys.job_key("web"): to_data(STATE)}, ()) == {}
+    assert parse_jobs({"web": spec()}, kv_view({keys.JOBS.of("web"): to_data(STATE)}), ()) == {}
 
 
 @given(JSON)
 def test_job_with_corrupt_state_is_still_listed(value: object) -> None:
-    job = parse_jobs(JOB, {keys.job_key("job"): value}, ())["job"]
+    job = parse_jobs(JOB, kv_view({keys.JOBS.of("job"): value}), ())["job"]
     assert job.json()["schedule"] == "0 3 * * *"
 
 
@@ -80,7 +81,9 @@ def test_job_with_corrupt_state_is_still_listed(value: object) -> None:
     ("health", "shown", "extra"), [("@w2", "w2:running", {}), ("@w2!critical", "w2:host-down", {"host_down": True})]
 )
 def test_run_is_shown_as_running_only_while_its_host_is_up(health: str, shown: str, extra: dict[str, bool]) -> None:
-    [service] = parse_services_health([*kv(JOB, {}, {}), entry(keys.job_key("job"), STATE)], checks(health)).services
+    [service] = parse_services_health(
+        kv_view([*kv(JOB, {}, {}), entry(keys.JOBS.of("job"), STATE)]), checks(health)
+    ).services
     assert service.job is not None
     assert describe_job_schedule(service.job) == shown
     assert service.job.json()["running"] == {"host": "w2", "due": 1500, **extra}

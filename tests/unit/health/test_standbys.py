@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 
 from fabfile.health import queries
-from fabfile.health.standbys import parse_standbys, protection_notes, standby_json, standby_notes, standby_rows
+from fabfile.health.standbys import protection_notes, standby_json, standby_notes, standby_rows
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.failover import FailoverState, LeaseReport
 from nexus_agents.protocol.network import Barrier, NetworkTable, TableVersion
-from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, StandbyReport
+from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, StandbyReport, evaluate_standbys
+from tests.support.kv_views import kv_view
 from tests.support.samples.drill_cluster import CLUSTER
 
 NOW = 1000
@@ -23,13 +24,13 @@ def evaluate(barrier: Barrier | None = None, *, is_async: bool = False, request:
     record = StandbyRecord(generation=2, active="w1", standby="w2", volumes=("data",), is_async=is_async)
     table = NetworkTable(version=TableVersion(), hosts={}, services={}, barriers={"shop": barrier} if barrier else {})
     messages = {
-        keys.standby_key("shop"): record,
-        keys.standby_report_key("w1", "shop"): StandbyReport(standby="w2", at=NOW, equal_at=NOW),
-        keys.failover_key("shop"): FailoverState(generation=2, round=1, in_sync=request is None),
-        keys.lease_report_key("w1", "shop"): request,
+        keys.STANDBY_RECORDS.of("shop"): record,
+        keys.STANDBY_REPORTS.of("w1", "shop"): StandbyReport(standby="w2", at=NOW, equal_at=NOW),
+        keys.FAILOVERS.of("shop"): FailoverState(generation=2, round=1, in_sync=request is None),
+        keys.LEASE_REPORTS.of("w1", "shop"): request,
         keys.NETWORK_TABLE: table,
     }
-    [standby] = parse_standbys({key: to_data(message) for key, message in messages.items() if message}, NOW)
+    [standby] = evaluate_standbys(kv_view({key: to_data(message) for key, message in messages.items() if message}), NOW)
     return standby
 
 

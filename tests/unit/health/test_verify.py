@@ -163,7 +163,7 @@ def test_consul_api_error_becomes_failure_detail(monkeypatch: pytest.MonkeyPatch
 
 
 def test_failing_agent_and_acl_drift_fail_agent_check() -> None:
-    status_texts = {"nexus-worker.service": f"cannot read {keys.assignment_key('w1')} since now: 403 ACL not found"}
+    status_texts = {"nexus-worker.service": f"cannot read {keys.ASSIGNMENTS.of('w1')} since now: 403 ACL not found"}
     failing = bare_facts(status_texts=status_texts, status_errnos=dict.fromkeys(status_texts, errno.EACCES))
     consul = ConsulStatus("m1", "m1", acl_drift=("+ token worker/w1",))
     result = status_check(ProblemKind.AGENT_FAILING, consul, w1=failing)

@@ -14,10 +14,11 @@ from invoke.exceptions import Exit
 from fabfile.common.errors import HostError
 from fabfile.health import commands as health_commands
 from fabfile.health import verify
-from fabfile.health.history import ELECTED, LeadershipTerm, PrimaryAction, Trace, parse_event
+from fabfile.health.history import ELECTED, LeadershipTerm, PrimaryAction, Trace
 from fabfile.health.verify import fetch_trace, history_checks
 from fabfile.session.ssh import fleet
 from fabfile.session.ssh.execute import CommandResult
+from tests.support.kv_views import logged_event
 from tests.support.samples.cluster import make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager", w1="worker")
@@ -37,7 +38,7 @@ class FakeManager(SimpleNamespace):
 
 
 def fetch_fake_trace(monkeypatch: pytest.MonkeyPatch, *events: dict[str, Any], unreachable: str = "") -> Trace:
-    monkeypatch.setattr(verify, "fetch_events", lambda *_, **__: (parse_event(7, json.dumps(event)) for event in events))
+    monkeypatch.setattr(verify, "fetch_events", lambda *_, **__: (logged_event(7, json.dumps(event)) for event in events))
     monkeypatch.setattr(verify, "time", SimpleNamespace(time=lambda: 100.0))
     managers = [FakeManager(host=h, unreachable=h.name == unreachable) for h in CLUSTER.hosts_with_role("manager")]
     fleet: Any = SimpleNamespace(cluster=CLUSTER, select=lambda _: managers)

@@ -15,10 +15,10 @@ from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid, Schema
 
+from nexus_agents.protocol.objective import Objective
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
 
 from ....common.errors import KeyPath, ValidationError
-from ...model.objective import Objective
 from ...model.service import Services
 from ...yaml import schema, validators
 from ...yaml.document import YamlDocument

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterable, Mapping
 from itertools import groupby
 
-from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.monitoring import MetricsHistory
 
 from .state import Traffic
@@ -71,9 +70,8 @@ def _quantile(buckets: list[tuple[float, float]], quantile: float) -> float | No
     return None
 
 
-def parse_cpu_history(value: str | bytes | None) -> tuple[float | None, ...]:
-    """Parse a host's CPU usage in percent, oldest first. A sample is None if the host was off. Empty if invalid."""
-    history = try_decode(MetricsHistory, value)
+def parse_cpu_history(history: MetricsHistory | None) -> tuple[float | None, ...]:
+    """Return a host's CPU usage in percent, oldest first. A sample is None if the host was off. Empty without a history."""
     return tuple(float(p) if p is not None and 0 <= p <= 100 else None for p in history.cpu[-288:]) if history else ()
 
 

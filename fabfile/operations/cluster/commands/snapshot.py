@@ -11,6 +11,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
+from nexus_agents.protocol.view import KvView
 
 from ....common.atomic_write import write_atomically
 from ....common.errors import HostError, InputError, RefusedError
@@ -208,7 +209,7 @@ def restore(
             old = snapshots.open_own_snapshot(secrets, content, snapshot)
         current = parse_snapshot(snapshots.take_snapshot(managers))
         _show_restore_plan(cluster, current, old, snapshot)
-        risks = fetch_restore_risks(managers, cluster, with_present_layouts(current.values, old.values) if old else {})
+        risks = fetch_restore_risks(managers, cluster, with_present_layouts(current.values, old.values) if old else KvView())
         show_risks(risks)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         confirm_by_name(f"Restore cluster {cluster.name}{describe_accepted(risks)}?", cluster.name, yes)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 
 from ....common.errors import RefusedError
 from ....common.refusals import Refusal
@@ -119,7 +119,7 @@ def is_managed_unit(unit: str) -> bool:
 def refuse_instance_unit(unit: str) -> None:
     """Raise RefusedError for a service instance, which must be taken out of the load balancers before a restart."""
     if unit.startswith(_INSTANCE_UNIT_PREFIX):
-        service = keys.service_of(unit.removeprefix(_INSTANCE_UNIT_PREFIX))
+        service = naming.service_of(unit.removeprefix(_INSTANCE_UNIT_PREFIX))
         raise RefusedError(
             Refusal.INVALID_ARGUMENT, f"{unit} is an instance of the service {service}", f"inv service.restart {service}"
         )

@@ -6,7 +6,6 @@ The unfinished hosts are stored in Consul's KV store, so any operator can resume
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -265,22 +264,21 @@ def _hosts_that_accept_ssh(remotes: Sequence[Remote]) -> list[Remote]:
 
 def load_rolling_state(fleet: Fleet, command: str) -> RollingState | None:
     """Return the state of an interrupted run of the command, or None. Raises HostError if no manager is reachable."""
-    stored = KvStore(manager_remotes(fleet)).get(ROLLING_OPERATIONS + command).value
-    if not stored:
+    key = ROLLING_OPERATIONS.of(command)
+    values = KvStore(manager_remotes(fleet)).view(key)
+    if not values.entry(key).value:
         return None
-    with parsing_host_data(
-        "cluster", f"the saved state of {command}", f"inv consul -- kv delete {ROLLING_OPERATIONS}{command}"
-    ):
-        return parse_rolling_state(json.loads(stored))
+    with parsing_host_data("cluster", f"the saved state of {command}", f"inv consul -- kv delete {key}"):
+        return parse_rolling_state(values.data(key))
 
 
 def save_rolling_state(fleet: Fleet, command: str, state: RollingState) -> None:
     """Store the state in Consul, or delete it if no hosts are pending."""
     store = KvStore(manager_remotes(fleet))
     if state.pending:
-        store.put(ROLLING_OPERATIONS + command, state.json())
+        store.put(ROLLING_OPERATIONS.of(command), state.json())
     else:
-        store.delete(ROLLING_OPERATIONS + command)
+        store.delete(ROLLING_OPERATIONS.of(command))
 
 
 def fetch_boot_id(remote: Remote) -> str:

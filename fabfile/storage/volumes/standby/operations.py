@@ -55,7 +55,7 @@ class StandbyVolumes:
 
     def read_record(self) -> StandbyRecord:
         """Return the record in Consul, or an empty one."""
-        return KvStore(self.servers).read(keys.standby_key(self.app), StandbyRecord) or StandbyRecord()
+        return KvStore(self.servers).read(keys.STANDBY_RECORDS.of(self.app)) or StandbyRecord()
 
     def fetch_state(self, workload: Workload, hosts: Iterable[str], volumes: Collection[str] = ()) -> StandbyState:
         """Read the record and the placements, and inspect the recorded volumes and any further `volumes` on `hosts`."""
@@ -80,19 +80,21 @@ class StandbyVolumes:
         Raises:
             RefusedError: The record or a placement has changed since it was read.
         """
-        entry = KvStore(self.servers).get(keys.standby_key(self.app))
-        stored = entry.try_decode(StandbyRecord) or StandbyRecord()
+        key = keys.STANDBY_RECORDS.of(self.app)
+        values = KvStore(self.servers).view(key)
+        stored = values.get(key) or StandbyRecord()
         if (stored.generation, StandbySettings.of(stored)) != (before.generation, StandbySettings.of(before)):
             raise self._conflict()
         after = replace(after, generation=max(before.generation, generation) + 1)
-        self._transact([Put(entry.key, after, index=entry.index), *map(_put, placements)])
+        self._transact([Put(key, after, index=values.index(key)), *map(_put, placements)])
         return after
 
     def change_settings(self, settings: StandbySettings) -> None:
         """Store the settings within the record's generation. The agents watch the record. Raises RefusedError."""
-        entry = KvStore(self.servers).get(keys.standby_key(self.app))
-        if (record := entry.try_decode(StandbyRecord)) and StandbySettings.of(record) != settings:
-            self._transact([Put(entry.key, settings.applied_to(record), index=entry.index)])
+        key = keys.STANDBY_RECORDS.of(self.app)
+        values = KvStore(self.servers).view(key)
+        if (record := values.get(key)) and StandbySettings.of(record) != settings:
+            self._transact([Put(key, settings.applied_to(record), index=values.index(key))])
 
     def apply(self, record: StandbyRecord, hosts: Iterable[str]) -> None:
         """Apply the record on these hosts immediately. The agents on other hosts apply it when they read it from Consul."""
@@ -203,7 +205,7 @@ class StandbyVolumes:
 
 
 def _put(placement: Placement) -> Put:
-    return Put(keys.volume_key(placement.name), placement.value(), index=placement.index)
+    return Put(keys.VOLUMES.of(placement.name), placement.value(), index=placement.index)
 
 
 def released(placement: Placement, host: str) -> Placement:

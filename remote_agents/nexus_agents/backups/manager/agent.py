@@ -63,24 +63,24 @@ def obsolete_keys(state: State) -> list[str]:
     """Return the keys of repositories and volumes that no policy names anymore. Repositories are never deleted."""
     if state.policies.rejected:
         return []
-    known = {name.partition("/")[::2] for name in state.values.names(keys.REPOSITORY_STATUS)}
+    known = {name.partition("/")[::2] for name in state.values.keys_of(keys.REPOSITORY_STATUS)}
     unused = sorted(known - set(repositories(state)))
     names = {name for volume, policy in state.policies.volumes.items() for name in policy.repository_names(volume)}
-    drilled = [name for name in state.values.names(keys.DRILL_RECORDS) if name not in names]
-    stale = [key for pair in unused for key in (keys.repository_ledger_key(*pair), keys.repository_status_key(*pair))]
-    return [*stale, *map(keys.drill_record_key, drilled)]
+    drilled = [name for name in state.values.keys_of(keys.DRILL_RECORDS) if name not in names]
+    stale = [key for pair in unused for key in (keys.REPOSITORY_LEDGERS.of(*pair), keys.REPOSITORY_STATUS.of(*pair))]
+    return [*stale, *map(keys.DRILL_RECORDS.of, drilled)]
 
 
 def idle_statuses(state: State, destination: str, now: float) -> dict[str, RepositoryStatus]:
     """Return, by key, the new status of each archive whose worker reports no change since a batch that was confirmed."""
-    changes = {}
+    changes: dict[str, RepositoryStatus] = {}
     for name, target in repositories(state):
         if target == destination and name != volume_of(name):
             status, report = state.status(name, target), state.archive_report(volume_of(name), target)
             is_plausible = report.idle_until <= min(status.shipped_at + IDLE_WAL_INTERVAL, now + CLOCK_TOLERANCE)
             is_confirmed = report.shipped_until == status.shipped_at
             if is_plausible and is_confirmed and report.idle_until > status.idle_until:
-                changes[keys.repository_status_key(name, target)] = replace(status, idle_until=report.idle_until)
+                changes[keys.REPOSITORY_STATUS.of(name, target)] = replace(status, idle_until=report.idle_until)
     return changes
 
 

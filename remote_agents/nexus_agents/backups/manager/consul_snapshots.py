@@ -30,7 +30,7 @@ _DOWNLOAD_ERRORS = (OSError, http.client.HTTPException, EOFError, zlib.error)
 def fingerprint(state: State) -> str:
     """Return a digest that changes with the services, routes, hosts, policies and the hosts of volumes."""
     indexes = [state.values.index(key) for key in (keys.DESIRED_SERVICES, keys.DESIRED_HOSTS, keys.BACKUP_POLICIES)]
-    return content_hash([indexes, {name: state.placement(name).host for name in state.values.names(keys.VOLUMES)}])[:12]
+    return content_hash([indexes, {name: state.placement(name).host for name in state.values.keys_of(keys.VOLUMES)}])[:12]
 
 
 def is_due(state: State, newest: SnapshotInfo | None, now: float) -> bool:
@@ -44,7 +44,7 @@ def upload(restic: Restic, settings: ManagerSettings, state: State) -> None:
     tags = (
         SnapshotKind.CONSUL.tag,
         f"services={len(state.services)}",
-        f"volumes={len(state.values.names(keys.VOLUMES))}",
+        f"volumes={len(state.values.keys_of(keys.VOLUMES))}",
         f"state={fingerprint(state)}",
     )
     options = [f"--host={settings.host}", f"--stdin-filename={CONSUL_FILE}", *(f"--tag={tag}" for tag in tags)]

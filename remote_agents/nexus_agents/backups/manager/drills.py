@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from ...protocol import keys
-from ...protocol.assignments import Assignment
 from ...protocol.backups import (
     CLOCK_TOLERANCE,
     BackupPolicy,
@@ -22,7 +21,7 @@ from ...protocol.backups import (
     volume_of,
 )
 from ...protocol.capacity import can_run_on, drill_request_mb, missing_labels, request_mb
-from ...protocol.hosts import Pause, is_active
+from ...protocol.hosts import is_active
 from ...protocol.spec import ServiceSpec
 from ...protocol.volumes import members_by_host
 from .store import State
@@ -88,8 +87,8 @@ def _finish(
 
     A drill whose host is lost leaves no record, and is assigned again.
     """
-    ended: dict[str, object] = {keys.drill_assignment_key(host, volume): None}
-    result = state.values.get(DrillResult, keys.drill_report_key(host, volume))
+    ended: dict[str, object] = {keys.DRILL_ASSIGNMENTS.of(host, volume): None}
+    result = state.values.get(keys.DRILL_REPORTS.of(host, volume))
     policy = state.policies.volumes.get(volume)
     if policy is None or policy.drill_every is None:
         return ended
@@ -117,7 +116,7 @@ def _finish(
         record = replace(record, skipped=result)
     else:
         record = record.with_result(result)
-    return {**ended, keys.drill_record_key(name): record}
+    return {**ended, keys.DRILL_RECORDS.of(name): record}
 
 
 def _was_disturbed(state: State, host: str, volume: str, assignment: DrillAssignment, now: float) -> bool:
@@ -150,7 +149,7 @@ def _assign(state: State, repository: str, alive: Collection[str], now: float) -
         snapshot=snapshot,
         own_host=host == placement.host,
     )
-    return {keys.drill_assignment_key(host, volume): assignment}
+    return {keys.DRILL_ASSIGNMENTS.of(host, volume): assignment}
 
 
 def _next_destination(state: State, volume: str, policy: BackupPolicy) -> str:
@@ -167,12 +166,12 @@ def _next_destination(state: State, volume: str, policy: BackupPolicy) -> str:
 
 
 def _is_available(state: State, name: str, now: float) -> bool:
-    pauses = (state.values.get(Pause, keys.pause_key(target)) for target in (name, keys.ALL_HOSTS))
+    pauses = (state.values.get(keys.PAUSES.of(target)) for target in (name, keys.ALL_HOSTS))
     return (
         name in state.hosts
         and "worker" in state.hosts[name].roles
-        and keys.drain_key(name) not in state.values
-        and name not in state.values.mapping(float, keys.STALE_REPORTS)
+        and keys.DRAINS.of(name) not in state.values
+        and name not in state.values.mapping(keys.STALE_REPORTS)
         and not any(pause and is_active(pause.until, now) for pause in pauses)
     )
 
@@ -202,6 +201,6 @@ def _choose_host(state: State, repository: str, available: Mapping[str, ServiceS
 
 
 def _fits(state: State, host: str, spec: ServiceSpec) -> bool:
-    assignment, allocatable = state.values.get(Assignment, keys.assignment_key(host)), state.hosts[host].allocatable_mb
+    assignment, allocatable = state.values.get(keys.ASSIGNMENTS.of(host)), state.hosts[host].allocatable_mb
     assigned = assignment.services.values() if assignment else ()
     return allocatable is None or drill_request_mb(spec) + sum(map(request_mb, assigned)) <= allocatable

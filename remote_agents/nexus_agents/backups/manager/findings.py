@@ -11,8 +11,8 @@ from dataclasses import replace
 from ...protocol.backup_runs import backup_identity
 from ...protocol.backup_sizes import find_shrinks, has_shrunk
 from ...protocol.backups import CLOCK_TOLERANCE, DrillRecord, Finding, FindingKind, SnapshotInfo
+from ...protocol.ledgers import Extent, Ledger
 from . import retention
-from .retention import Extent, Ledger
 
 _MAX_RETAINED = 20  # backups per finding
 

@@ -7,7 +7,6 @@ repository while it checks it.
 
 from __future__ import annotations
 
-import math
 import re
 import tempfile
 from collections.abc import Callable, Mapping
@@ -17,54 +16,13 @@ from typing import Any
 
 from ...common.notify import log
 from ...common.runtime import Thread
-from ...protocol.backups import INCOMPLETE_TAG, Failure, FailureReason, RepositoryAction, SnapshotInfo
+from ...protocol.backups import INCOMPLETE_TAG, Failure, FailureReason, RepositoryAction
 from ...protocol.codec import short_text
+from ...protocol.ledgers import Rotation
 from ..errors import BackupError
 from ..restic import Restic
 
-DAILY_BYTES = 256 << 20  # read from each repository, which bounds the cost of S3's egress
-MAX_PARTS = 30  # one part is read each day, so a large repository exceeds DAILY_BYTES
-_SNAPSHOT_COST = 64 << 10  # bytes; an allowance for the requests and the metadata of one snapshot
-# A check makes about three requests per snapshot, and providers limit or charge them. A daily check is always allowed.
-_BUCKET_SNAPSHOT_COST = 1 << 20
-
-# All in seconds.
-_DAY = 86400
-_MAX_CREDIT = 6 * 3600  # of unused budget, with which a small repository is read after each backup
-_IDLE_INTERVAL = 3000  # without a new backup, or after a check that did not finish
-_TIMEOUT = _DAY
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Rotation:
-    """The progress of reading a repository. Times are Unix seconds."""
-
-    part: int = 0  # the next part to read
-    stored: int = 0  # bytes, when the rotation began
-    budget_at: float = 0  # when the budget allows the next check
-    checked_at: float = 0  # the last attempt
-    newest_id: str = ""  # the newest backup at that time
-    failure: Failure | None = None  # why the last check did not finish
-    failing_since: float = 0
-    drill_at: float = 0  # the last failed drill after which all data was read
-
-    @property
-    def parts(self) -> int:
-        """The number of parts into which the repository's data is divided. Each check reads one part."""
-        return min(max(math.ceil(self.stored / DAILY_BYTES), 1), MAX_PARTS)
-
-    def is_due(self, newest: SnapshotInfo, now: float) -> bool:
-        """Return whether to read the next part now. `newest` is the repository's newest backup."""
-        has_changed = newest.id != self.newest_id and not self.failure
-        has_budget = not now < self.budget_at <= now + _DAY
-        return has_budget and (has_changed or abs(now - self.checked_at) >= _IDLE_INTERVAL)
-
-    def advanced(self, snapshots: int, now: float, *, is_bucket: bool = False) -> Rotation:
-        """Return the rotation after one part of a repository with this many snapshots was read."""
-        cost = _BUCKET_SNAPSHOT_COST if is_bucket else _SNAPSHOT_COST
-        days = min((self.stored / self.parts + snapshots * cost) / DAILY_BYTES, 1)
-        budget_at = min(max(self.budget_at, now - _MAX_CREDIT), now) + days * _DAY
-        return replace(self, part=(self.part + 1) % self.parts, budget_at=budget_at)
+_TIMEOUT = 86400  # seconds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -57,7 +57,7 @@ class KeyServer(ManagerServer):
             raise RequestRefused("invalid volume name")
         keyring = self._secrets.keyring
         self._takeovers.refresh(keyring.destinations)
-        inputs = (keys.BACKUP_POLICIES, keys.DESIRED_HOSTS, keys.volume_key(volume), keys.drill_assignments_prefix(host))
+        inputs = (keys.BACKUP_POLICIES, keys.DESIRED_HOSTS, keys.VOLUMES.of(volume), keys.DRILL_ASSIGNMENTS.prefix(host))
         granted = granted_destinations(State(self.read(keys.OWNERSHIP, *inputs)), host, volume, wall_time())
         known = [destination for destination in granted if destination in keyring.destinations]
         if not known:

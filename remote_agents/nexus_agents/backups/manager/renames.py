@@ -15,21 +15,21 @@ def follow_renames(store: Store, state: State, repositories: Collection[tuple[st
     Args:
         repositories: The volume and the destination of each repository that the policies name.
     """
-    known = {name.partition("/")[::2] for name in state.values.names(keys.REPOSITORY_STATUS)}
+    known = {name.partition("/")[::2] for name in state.values.keys_of(keys.REPOSITORY_STATUS)}
     added = sorted(set(repositories) - known)
     for volume, old in sorted(known - set(repositories)) if added else ():
         if not (ledger := store.ledger(volume, old)):
             continue
         if new := next((to for name, to in added if name == volume and _is_in(state, to, ledger.url)), None):
             changes: dict[str, object] = {
-                keys.repository_ledger_key(volume, old): None,
-                keys.repository_status_key(volume, old): None,
-                keys.repository_ledger_key(volume, new): ledger,
-                keys.repository_status_key(volume, new): state.status(volume, old),
+                keys.REPOSITORY_LEDGERS.of(volume, old): None,
+                keys.REPOSITORY_STATUS.of(volume, old): None,
+                keys.REPOSITORY_LEDGERS.of(volume, new): ledger,
+                keys.REPOSITORY_STATUS.of(volume, new): state.status(volume, old),
             }
             if drill := (record := state.drill_record(volume)).failed.get(old):
                 failed = {**record.without_failures([old]).failed, new: replace(drill, destination=new)}
-                changes[keys.drill_record_key(volume)] = replace(record, failed=failed)
+                changes[keys.DRILL_RECORDS.of(volume)] = replace(record, failed=failed)
             store.write(changes)
             return True
     return False

@@ -26,11 +26,12 @@ from ...protocol.backups import (
     SnapshotInfo,
     volume_of,
 )
+from ...protocol.ledgers import Ledger
 from ..errors import BackupError
 from ..restic import PENDING_HOST, Restic
 from . import cluster_state, consul_snapshots, findings, integrity, retention
 from .integrity import Job, Jobs, Outcome
-from .retention import DAY, HOUR, Ledger
+from .retention import DAY, HOUR
 from .store import State, Store
 
 # All in seconds.
@@ -66,7 +67,7 @@ class RepositoryCheck:
         self._url, self._destination = credentials.url, credentials.destination
         self._keep = consul_snapshots.KEEP if volume == CONSUL else state.policies.volumes[volume_of(volume)].keep
         self._status = state.status(volume, self._destination)
-        self._ledger_key = keys.repository_ledger_key(volume, self._destination)
+        self._ledger_key = keys.REPOSITORY_LEDGERS.of(volume, self._destination)
         self._ledger = Ledger(url="", latest=0)
         self._snapshots: list[SnapshotInfo] = []
         self._expired: list[SnapshotInfo] = []
@@ -284,7 +285,7 @@ class RepositoryCheck:
             self._status = replace(self._status, findings=self._ledger.findings, size_baseline=self._ledger.size_baseline)
         since = (self._status.failing_since or now) if failure else None
         self._status = replace(self._status, checked_at=now, failure=failure, failing_since=since)
-        self._store.write({keys.repository_status_key(self._volume, self._destination): self._status})
+        self._store.write({keys.REPOSITORY_STATUS.of(self._volume, self._destination): self._status})
 
     def _log(self, text: str) -> None:
         log(f"{self._volume} in {self._destination}: {text}")

@@ -14,64 +14,16 @@ Ages are measured from the newest snapshot in sequence, so nothing expires while
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import replace
 
-from ...protocol.backups import CLOCK_TOLERANCE, Failure, Finding, FindingKind, SnapshotInfo
-from .integrity import Rotation
+from ...protocol.backups import CLOCK_TOLERANCE, Finding, FindingKind, SnapshotInfo
+from ...protocol.ledgers import Extent, Ledger
 
 HOUR, DAY = 3600, 86400
 KEEP_ALL = DAY
 KEEP_HOURLY = 7 * DAY  # after that, one backup per day is retained
 MAX_ENTRIES = 4000  # of each kind, which keeps a ledger below Consul's 512 KiB; further snapshots wait unrecorded
 _ID_LENGTH = 20  # hex digits; too many to forge a collision
-
-
-@dataclass(frozen=True, slots=True)
-class Extent:
-    """The size of a history. Most backups are recent, so their number alone would miss the loss of the older weeks."""
-
-    intervals: int = 0  # the schedule's intervals that have a backup; a burst of manual backups or deploys counts once
-    days: int = 0  # the days that have a backup
-    days_in_sequence: int = 0  # forged dates cannot add to these
-
-    def union(self, other: Extent) -> Extent:
-        return Extent(*map(max, astuple(self), astuple(other)))
-
-    def is_under_half_of(self, other: Extent) -> bool:
-        # The shortest history has two backups, which are sometimes from two days.
-        return any(2 * max(own, 2) < before for own, before in zip(astuple(self), astuple(other), strict=True))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ledger:
-    """The primary's record of a repository, under `keys.repository_ledger_key`. Times are Unix seconds."""
-
-    url: str
-    latest: float  # a new snapshot is in sequence if it is dated after this
-    in_sequence: Mapping[str, float] = field(default_factory=dict)  # short ID -> its date
-    found: Mapping[str, float] = field(default_factory=dict)  # the others: short ID -> when it was first listed
-    findings: tuple[Finding, ...] = ()
-    rotation: Rotation = field(default_factory=Rotation)
-    size_baseline: float = 0  # this field and the next are arguments of `find_shrinks`
-    compared_until: float = 0
-    every: float = HOUR  # seconds between scheduled backups
-    peak: Extent = field(default_factory=Extent)  # the largest history that a prune has left since the last accepted prune
-    is_prune_accepted: bool = False
-    pruned_at: float = 0  # the last success
-    prune_after: float = 0
-    prune_failure: Failure | None = None
-    locked_by: str = ""  # the manager whose prune may have left a lock
-    locked_at: float = 0
-
-    def finding(self, kind: FindingKind) -> Finding | None:
-        return next((finding for finding in self.findings if finding.kind is kind), None)
-
-    def with_finding(self, finding: Finding) -> Ledger:
-        """Open a finding, or replace the one of its kind."""
-        return replace(self, findings=tuple({f.kind: f for f in (*self.findings, finding)}.values()))
-
-    def without_finding(self, kind: FindingKind) -> Ledger:
-        return replace(self, findings=tuple(finding for finding in self.findings if finding.kind is not kind))
 
 
 def new_ledger(url: str, snapshots: Sequence[SnapshotInfo], now: float) -> Ledger:

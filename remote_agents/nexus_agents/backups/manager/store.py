@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ...common.consul import Consul, KvSnapshot, read_values, set_operation
+from ...common.consul import Consul, read_prefixes, set_operation
 from ...protocol import keys
 from ...protocol.archive import ArchiveReport
 from ...protocol.backups import (
@@ -18,10 +18,11 @@ from ...protocol.backups import (
 )
 from ...protocol.codec import to_data
 from ...protocol.leadership import PrimaryLock
-from ...protocol.network import ClusterHost, DesiredHosts
-from ...protocol.spec import DesiredServices, ServiceSpec
+from ...protocol.ledgers import Ledger
+from ...protocol.network import ClusterHost
+from ...protocol.spec import ServiceSpec
+from ...protocol.view import KvView
 from ...protocol.volumes import VolumePlacement
-from .retention import Ledger
 
 _WATCHED = (keys.PRIMARY_LOCK, keys.OWNERSHIP, keys.DESIRED, keys.VOLUMES, keys.BACKUPS)
 _INPUTS = (*_WATCHED, keys.ASSIGNMENTS, keys.HOST_REQUESTS, keys.STALE_REPORTS, keys.DRILL_HOLD)
@@ -32,48 +33,48 @@ WATCHED_PATHS = tuple(f"/v1/kv/{key}?keys" for key in _WATCHED)
 class State:
     """Typed access to the values of one consistent read."""
 
-    values: KvSnapshot
+    values: KvView
 
     @property
     def policies(self) -> BackupPolicies:
-        return self.values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()
+        return self.values.get(keys.BACKUP_POLICIES) or BackupPolicies()
 
     @property
     def hosts(self) -> Mapping[str, ClusterHost]:
-        desired = self.values.get(DesiredHosts, keys.DESIRED_HOSTS)
+        desired = self.values.get(keys.DESIRED_HOSTS)
         return desired.hosts if desired else {}
 
     @property
     def services(self) -> Mapping[str, ServiceSpec]:
-        desired = self.values.get(DesiredServices, keys.DESIRED_SERVICES)
+        desired = self.values.get(keys.DESIRED_SERVICES)
         return desired.services if desired else {}
 
     @property
     def drills(self) -> dict[tuple[str, str], DrillAssignment]:
         """The assigned drills by host and volume."""
-        assigned = self.values.below(DrillAssignment, keys.DRILL_ASSIGNMENTS)
+        assigned = self.values.all(keys.DRILL_ASSIGNMENTS)
         return {name.partition("/")[::2]: assignment for name, assignment in assigned.items()}
 
     def placement(self, volume: str) -> VolumePlacement:
-        return self.values.get(VolumePlacement, keys.volume_key(volume)) or VolumePlacement()
+        return self.values.get(keys.VOLUMES.of(volume)) or VolumePlacement()
 
     def report(self, volume: str) -> BackupReport:
         """Return the report of the worker that holds the volume."""
-        return self.values.get(BackupReport, keys.backup_report_key(self.placement(volume).host, volume)) or BackupReport()
+        return self.values.get(keys.BACKUP_REPORTS.of(self.placement(volume).host, volume)) or BackupReport()
 
     def archive_report(self, volume: str, destination: str) -> ArchiveReport:
         """Return the archive report for one destination, from the worker that holds the volume."""
-        key = keys.archive_report_key(self.placement(volume).host, volume, destination)
-        return self.values.get(ArchiveReport, key) or ArchiveReport()
+        key = keys.ARCHIVE_REPORTS.of(self.placement(volume).host, volume, destination)
+        return self.values.get(key) or ArchiveReport()
 
     def status(self, volume: str, destination: str) -> RepositoryStatus:
-        return self.values.get(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
+        return self.values.get(keys.REPOSITORY_STATUS.of(volume, destination)) or RepositoryStatus()
 
     def request(self, volume: str, destination: str) -> RepositoryRequest | None:
-        return self.values.get(RepositoryRequest, keys.repository_request_key(volume, destination))
+        return self.values.get(keys.REPOSITORY_REQUESTS.of(volume, destination))
 
     def drill_record(self, volume: str) -> DrillRecord:
-        return self.values.get(DrillRecord, keys.drill_record_key(volume)) or DrillRecord()
+        return self.values.get(keys.DRILL_RECORDS.of(volume)) or DrillRecord()
 
 
 class Store:
@@ -82,29 +83,29 @@ class Store:
     def __init__(self, consul: Consul, host: str) -> None:
         self._consul, self._host = consul.clone(), host
         self.lock = PrimaryLock(host=host, epoch=0)  # as of the last `fetch` that returned a state
-        self._values = KvSnapshot()
+        self._values = KvView()
 
     def fetch(self) -> State | None:
         """Read the state. Return None unless this host is the primary, and the cluster is the owner and has policies."""
-        lock = read_values(self._consul, keys.PRIMARY_LOCK).primary()
+        lock = read_prefixes(self._consul, keys.PRIMARY_LOCK, consistent=True).primary()
         if lock is None or lock.host != self._host:
             return None
-        self.lock, self._values = lock, read_values(self._consul, *_INPUTS, previous=self._values)
+        self.lock, self._values = lock, read_prefixes(self._consul, *_INPUTS, consistent=True, previous=self._values)
         if not self._values.ownership().is_owner:
             return None
-        return State(self._values) if self._values.get(BackupPolicies, keys.BACKUP_POLICIES) else None
+        return State(self._values) if self._values.get(keys.BACKUP_POLICIES) else None
 
     def alive_hosts(self) -> set[str]:
         checks = self._consul.get("/v1/health/state/passing?consistent")[1] or ()
         return {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
 
     def ledger(self, volume: str, destination: str) -> Ledger | None:
-        key = keys.repository_ledger_key(volume, destination)
-        return read_values(self._consul, key).get(Ledger, key)
+        key = keys.REPOSITORY_LEDGERS.of(volume, destination)
+        return read_prefixes(self._consul, key, consistent=True).get(key)
 
     def interrupted_prunes(self, destination: str) -> list[str]:
         """Return the volumes whose repository this host has started to prune, without recording the end."""
-        ledgers = read_values(self._consul, keys.REPOSITORY_LEDGERS).below(Ledger, keys.REPOSITORY_LEDGERS)
+        ledgers = read_prefixes(self._consul, keys.REPOSITORY_LEDGERS, consistent=True).all(keys.REPOSITORY_LEDGERS)
         own = (name.partition("/") for name, ledger in ledgers.items() if ledger.locked_by == self._host)
         return [volume for volume, _, target in own if target == destination]
 

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from ...common.consul import Consul, ConsulError, read_values
+from ...common.consul import Consul, ConsulError, read_prefixes
 from ...common.notify import log
 from ...common.runtime import Lock, Thread, now
 from ...protocol import keys
@@ -57,7 +57,7 @@ class TakeoverCheck:
 
     def _compare(self, destination: str) -> None:
         consul, settings = self._consul.clone(), self._settings
-        values = read_values(consul, keys.OWNERSHIP)
+        values = read_prefixes(consul, keys.OWNERSHIP, consistent=True)
         own = values.ownership()
         if not own.is_owner or now() < self._valid_until.get((destination, own.generation), 0):
             return

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from ...common.atomic_files import write_atomically
-from ...common.consul import Consul, ConsulError, encode_value, set_operation
+from ...common.consul import Consul, ConsulError, encode_value, read_key, set_operation
 from ...common.runtime import now, wall_time
 from ...protocol import keys
 from ...protocol.codec import to_data
@@ -95,10 +95,10 @@ class FencedLock:
         session = self._session.id
         if session is None:
             raise NotPrimaryError("no session yet")
-        index, kv_epoch = self._consul.read(keys.EPOCH)
-        lock_index, _ = self._consul.read(keys.PRIMARY_LOCK)
+        stored = read_key(self._consul, keys.EPOCH)
+        lock_index = read_key(self._consul, keys.PRIMARY_LOCK).index(keys.PRIMARY_LOCK)
         disk_epoch = self._read_epoch()  # ahead of the KV store after a snapshot restore
-        cluster_epoch = kv_epoch if type(kv_epoch) is int else 0  # the key is missing or was edited manually
+        cluster_epoch = stored.get(keys.EPOCH) or 0  # the key is missing or was edited manually
         known_epoch = max((e for e in reported if e <= max(cluster_epoch, disk_epoch) + MAX_REPORTED_LEAD), default=0)
         epoch = max(cluster_epoch, disk_epoch, known_epoch) + 1
         self._write_epoch(epoch)
@@ -112,7 +112,7 @@ class FencedLock:
                 [
                     {"Verb": "cas", "Key": keys.PRIMARY_LOCK, "Value": value, "Index": lock_index},
                     {"Verb": "lock", "Key": keys.PRIMARY_LOCK, "Value": value, "Session": session},
-                    {"Verb": "cas", "Key": keys.EPOCH, "Value": encode_value(epoch), "Index": index},
+                    {"Verb": "cas", "Key": keys.EPOCH, "Value": encode_value(epoch), "Index": stored.index(keys.EPOCH)},
                     self._heartbeat_operation(session),
                     event,
                 ]

@@ -11,11 +11,9 @@ This module does no I/O. Times are seconds on one monotonic clock.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
 
-from ...common.consul import decode_entry
-from ...protocol import leadership
-from ...protocol.codec import try_from_data
+from ...protocol import keys, leadership
+from ...protocol.view import KvView
 
 READY_TIMEOUT = 3.0  # seconds for the requested manager to confirm that it is ready
 YIELD_TIMEOUT = 3.0  # seconds for which the other managers leave a free lock to it
@@ -28,12 +26,12 @@ class PromotionRequest(leadership.PromotionRequest):
     index: int
 
 
-def parse_request(entries: Any) -> PromotionRequest | None:
-    """Parse the result of a KV read. Return None if the request is missing or invalid."""
-    request = try_from_data(leadership.PromotionRequest, decode_entry(entries[0])) if entries else None
+def parse_request(values: KvView) -> PromotionRequest | None:
+    """Return the stored request, or None if it is missing or invalid."""
+    request = values.get(keys.PROMOTION)
     if request is None or not request.host:
         return None
-    return PromotionRequest(host=request.host, ready_session=request.ready_session, index=int(entries[0]["ModifyIndex"]))
+    return PromotionRequest(host=request.host, ready_session=request.ready_session, index=values.index(keys.PROMOTION))
 
 
 class PromotionTracker:

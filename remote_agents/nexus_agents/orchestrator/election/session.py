@@ -16,7 +16,7 @@ from typing import Any
 from ...common.consul import Consul, ConsulError
 from ...common.notify import log
 from ...common.runtime import Event, Thread, now
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.timing import LAN, TimingProfile
 
 # All in seconds.
@@ -75,7 +75,7 @@ class Session(Thread):
         try:
             if not self._registered:  # a previous process's registration is bound to a token that may have been deleted
                 self._register()
-            self._consul.put(f"/v1/agent/check/pass/{keys.ORCHESTRATOR_CHECK}", timeout=RENEW_TIMEOUT)
+            self._consul.put(f"/v1/agent/check/pass/{naming.ORCHESTRATOR_CHECK}", timeout=RENEW_TIMEOUT)
         except ConsulError as error:
             if error.code not in (404, 500):  # unknown check: 404 in current versions of Consul, 500 in older ones
                 raise
@@ -87,17 +87,19 @@ class Session(Thread):
 
     def _register(self) -> None:
         check = {"TTL": "3s", "Status": "passing", "Notes": "the orchestrator on this host is running"}
-        self._consul.put("/v1/agent/service/register", {"Name": keys.ORCHESTRATOR_SERVICE, "Check": check}, REGISTER_TIMEOUT)
+        self._consul.put(
+            "/v1/agent/service/register", {"Name": naming.ORCHESTRATOR_SERVICE, "Check": check}, REGISTER_TIMEOUT
+        )
         self._registered = True
 
     def _definition(self) -> dict[str, Any]:
         return {
-            "Name": f"{keys.ORCHESTRATOR_SERVICE} of {self._host}",
+            "Name": f"{naming.ORCHESTRATOR_SERVICE} of {self._host}",
             "TTL": "10s",
             "LockDelay": f"{self._timing.lock_delay:g}s",
             "Behavior": "release",
             "NodeChecks": ["serfHealth"],
-            "ServiceChecks": [{"ID": keys.ORCHESTRATOR_CHECK}],
+            "ServiceChecks": [{"ID": naming.ORCHESTRATOR_CHECK}],
         }
 
     def end(self) -> None:

@@ -17,8 +17,7 @@ from typing import Any
 from ...common.consul import Consul, ConsulError, encode_value
 from ...common.runtime import now
 from ...protocol import keys, leadership
-from ...protocol.codec import to_data, try_from_data
-from ...protocol.leadership import Heartbeat
+from ...protocol.codec import to_data
 from ..cluster_view import ClusterView
 from .promotion import PromotionRequest
 from .session import Session
@@ -90,7 +89,7 @@ class Standby:
         if not self._heartbeats.is_overdue(now()):
             return False
         try:
-            latest_heartbeat = try_from_data(Heartbeat, self._consul.read(keys.HEARTBEAT, consistent=True)[1])
+            latest_heartbeat = self._consul.read(keys.HEARTBEAT, consistent=True)
         except ConsulError:
             self._heartbeats.reset()
             raise

@@ -11,9 +11,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.assignments import PlacementFailure
-from ...protocol.codec import valid_entries
 from ...protocol.reports import InstanceState
 from .model import DesiredService, Instance, ObservedState
 from .replicas import is_up
@@ -41,12 +40,9 @@ class BackoffTracker:
         # (instance, host, revision, whether it is pulling) -> monotonic time
         self._down_since: dict[tuple[str, str, str, bool], float] = {}
 
-    def load(self, stored: object) -> None:
-        """Restore the backoffs from the value of `keys.PLACEMENT_FAILURES`, ignoring invalid entries."""
-        self._backoffs = {}
-        for service, hosts in stored.items() if isinstance(stored, dict) else ():
-            for host, failure in valid_entries(PlacementFailure, hosts).items():
-                self._backoffs[service, host] = failure
+    def load(self, stored: Mapping[str, Mapping[str, PlacementFailure]]) -> None:
+        """Restore the backoffs from the value of `keys.PLACEMENT_FAILURES`."""
+        self._backoffs = {(service, host): failure for service, hosts in stored.items() for host, failure in hosts.items()}
 
     def dump(self) -> dict[str, dict[str, PlacementFailure]]:
         """Return the value for `keys.PLACEMENT_FAILURES`, by service and host."""
@@ -94,9 +90,9 @@ class BackoffTracker:
         down_since: dict[tuple[str, str, str, bool], float] = {}
         down: list[tuple[DesiredService, str, Instance | None, float]] = []
         for host, revisions in sorted(observed.assignments.items()):
-            up = {(keys.service_of(n), r) for n, r in revisions.items() if is_up(observed.instances.get((n, host)), r)}
+            up = {(naming.service_of(n), r) for n, r in revisions.items() if is_up(observed.instances.get((n, host)), r)}
             for name in sorted(revisions):
-                service = desired.get(keys.service_of(name))
+                service = desired.get(naming.service_of(name))
                 worker = observed.workers.get(host)
                 if worker is None or not worker.alive or worker.paused:
                     continue

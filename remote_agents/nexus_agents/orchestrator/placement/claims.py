@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.assignments import ReleaseRecord
 from ...protocol.capacity import DEFAULT_REQUEST_MB, request_mb
 from ...protocol.rollouts import Rollout, running_spec
@@ -42,7 +42,7 @@ class ClaimTracker:
         targets = {name: running_spec(spec, rollouts.get(name)) for name, spec in published.items()}
         claims = Claims()
         for key in {*specs, *services, *observed.instances, *self._claims}:
-            name, host = keys.service_of(key[0]), key[1]
+            name, host = naming.service_of(key[0]), key[1]
             if host not in observed.workers:
                 continue
             spec, target, instance = specs.get(key), targets.get(name), observed.instances.get(key)

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, auto
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.hosts import RemainingReason, RemainingService
 from ...protocol.reports import InstanceState
 from ...protocol.spec import ServiceSpec
@@ -170,4 +170,4 @@ class MemberPlanner:
 
 
 def _remove(instance: str, host: str, revision: str, reason: str) -> Action:
-    return Action("remove", keys.service_of(instance), host, revision, reason, keys.slot_of(instance))
+    return Action("remove", naming.service_of(instance), host, revision, reason, naming.slot_of(instance))

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from ...protocol import keys
+from ...protocol import naming
 from .model import Action, DesiredService, MemoryClaim, ObservedState
 
 UNLIMITED = 1 << 40  # the memory of a worker whose size is unknown
@@ -47,8 +47,8 @@ class MemoryBudget:
         self._staying: dict[str, Counter[str]] = {}  # service -> its part of `_settled`
         for (instance, host), claim in observed.claims.items():
             self._used[host] += claim.used_mb
-            self._claims.setdefault(keys.service_of(instance), {})[instance, host] = claim
-            if keys.service_of(instance) in observed.unreadable:
+            self._claims.setdefault(naming.service_of(instance), {})[instance, host] = claim
+            if naming.service_of(instance) in observed.unreadable:
                 self._settled[host] += claim.lasting_mb
         for name in self._claims.keys() & desired.keys():
             self._settle(desired[name], ())
@@ -117,11 +117,13 @@ class MemoryBudget:
 
     def claims(self, service: DesiredService, host: str) -> dict[int, MemoryClaim]:
         """Return the service's claims on a worker, by slot."""
-        return {keys.slot_of(name): claim for (name, on), claim in self._claims.get(service.name, {}).items() if on == host}
+        return {
+            naming.slot_of(name): claim for (name, on), claim in self._claims.get(service.name, {}).items() if on == host
+        }
 
     def fits_in_slot(self, service: DesiredService, host: str, slot: int) -> bool:
         """Return whether the desired version can take over a slot. If it needs no more, it can even on a full worker."""
-        claim = self._observed.claims.get((keys.instance_name(service.name, slot), host), _NO_CLAIM)
+        claim = self._observed.claims.get((naming.instance_name(service.name, slot), host), _NO_CLAIM)
         return service.request_mb <= max(
             claim.used_mb if claim.lasting_mb else 0, self.free(host, service.name) + claim.lasting_mb
         )

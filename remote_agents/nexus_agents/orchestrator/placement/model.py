@@ -1,7 +1,7 @@
 """Define the inputs and outputs of the placement planner.
 
 A revision is an opaque identifier of a service's whole spec. Hosts and services are identified by name, and an
-instance by its host and `keys.instance_name`.
+instance by its host and `naming.instance_name`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.applications import DEFAULT_APP
 from ...protocol.capacity import DEFAULT_REQUEST_MB, Shortage, can_run_on, missing_labels, request_mb
 from ...protocol.hosts import RemainingService
@@ -164,7 +164,7 @@ class ObservedState:
         return {
             instance: revision
             for instance, revision in self.assignments.get(host, {}).items()
-            if instance.startswith(service) and keys.service_of(instance) == service
+            if instance.startswith(service) and naming.service_of(instance) == service
         }
 
 
@@ -275,7 +275,7 @@ class Action:
 
     @property
     def instance(self) -> str:
-        return keys.instance_name(self.service, self.slot)
+        return naming.instance_name(self.service, self.slot)
 
 
 @dataclass(frozen=True, slots=True)

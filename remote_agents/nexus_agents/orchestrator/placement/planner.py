@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.capacity import Shortage
 from ...protocol.hosts import RemainingReason, RemainingService
 from .exclusive import stop_before_starting
@@ -47,7 +47,7 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
         no_workers = "the cluster has no workers: nothing was changed"
         return PlacementPlan((), (no_workers,), no_workers)
     actions = list(_remove_obsolete(observed, desired))
-    assigned = {host: [keys.service_of(name) for name in observed.assignments.get(host, ())] for host in observed.workers}
+    assigned = {host: [naming.service_of(name) for name in observed.assignments.get(host, ())] for host in observed.workers}
     load = Counter(host for host, names in assigned.items() for name in names if name in desired)
     all_notes = [
         f"{w.name} is flapping: other workers are preferred"
@@ -179,7 +179,7 @@ def _remove_obsolete(observed: ObservedState, desired: Mapping[str, DesiredServi
         if host in observed.workers and observed.workers[host].paused:
             continue
         for instance, revision in sorted(revisions.items()):
-            service, slot = keys.service_of(instance), keys.slot_of(instance)
+            service, slot = naming.service_of(instance), naming.slot_of(instance)
             if service not in desired and service not in observed.unreadable:
                 yield Action("remove", service, host, revision, "no longer desired", slot)
             elif host not in observed.workers:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import count as count_from
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.capacity import can_run_on
 from ...protocol.reports import InstanceState
 from .memory import MemoryBudget
@@ -242,9 +242,9 @@ def count_surge(desired: DesiredService, replicas: Collection[Replica]) -> int:
 def draining_slots(desired: DesiredService, observed: ObservedState) -> frozenset[tuple[str, int]]:
     """Return the (host, slot) of the service's instances that are unassigned, but that their worker still reports."""
     return frozenset(
-        (host, keys.slot_of(name))
+        (host, naming.slot_of(name))
         for name, host in observed.instances
-        if name.startswith(desired.name) and keys.service_of(name) == desired.name
+        if name.startswith(desired.name) and naming.service_of(name) == desired.name
         if name not in observed.assignments.get(host, ())
     )
 
@@ -307,7 +307,7 @@ def current_replicas(
             outdated = revision != desired.revision or (name, host) in desired.restarting
             busy = not up and instance is not None and instance.busy and instance.revision == revision
             was_running = instance is not None and instance.state is InstanceState.RUNNING
-            slot = keys.slot_of(name)
+            slot = naming.slot_of(name)
             replaceable = not outdated or memory.fits_in_slot(desired, host, slot)
             on_host.append(
                 Replica(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.capacity import Shortage, ShortageReason
 from .memory import MemoryBudget
 from .model import Action, DesiredService, ObservedState
@@ -71,7 +71,7 @@ def mark_temporary(
     """Mark the shortages that an update in progress may end, because it shrinks or moves an instance."""
     changing = set()
     for (instance, host), claim in observed.claims.items() if shortages else ():
-        name, revision = keys.service_of(instance), observed.assignments.get(host, {}).get(instance)
+        name, revision = naming.service_of(instance), observed.assignments.get(host, {}).get(instance)
         if revision and name in desired and observed.workers[host].is_usable:
             may_move = revision != desired[name].revision or not desired[name].matches(observed.workers[host])
             if claim.shrinks or (may_move and name not in shortages):

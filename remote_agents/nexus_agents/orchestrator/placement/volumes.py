@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ...protocol import keys
+from ...protocol import keys, naming
 from ...protocol.capacity import Shortage, can_run_on
 from .claims import RELEASE_PREFIX
 from .memory import MemoryBudget
@@ -171,7 +171,7 @@ class VolumePlanner:
         running = sorted(
             f"{name} on {host}"
             for name, host in self._observed.instances
-            if keys.service_of(name) in group
+            if naming.service_of(name) in group
             and host != data_host
             and host in workers
             and workers[host].alive
@@ -187,7 +187,7 @@ class VolumePlanner:
         observed = self._observed
         data_hosts = {
             observed.volume_placements[volume].host
-            for volume in self._desired[keys.service_of(name)].volumes
+            for volume in self._desired[naming.service_of(name)].volumes
             if volume in observed.volume_placements
         }
         return len(data_hosts) > 1 and name in observed.assignments.get(host, ())

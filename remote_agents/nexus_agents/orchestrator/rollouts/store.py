@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from ...common.consul import Consul, decode_entry, set_operation
+from ...common.consul import Consul, read_prefix, set_operation
 from ...protocol import keys
-from ...protocol.codec import to_data, try_from_data
+from ...protocol.codec import to_data
 from ...protocol.leadership import Event
 from ...protocol.rollouts import Rollout
-from ...protocol.spec import ServiceSpec
+from ...protocol.view import KvView
 from ..assignments import MAX_TRANSACTION_BYTES, Specs, value_bytes
 from ..election.lock import MAX_OPERATIONS, FencedLock
 
 _MAX_RECORDS = MAX_OPERATIONS // 2  # per transaction: a write with its event, or a deletion with its condition
 
 
-def rollout_indexes(entries: Iterable[Mapping[str, Any]]) -> dict[str, int]:
+def rollout_indexes(values: KvView) -> dict[str, int]:
     """Return the ModifyIndex of each service's record."""
-    return {entry["Key"].removeprefix(keys.ROLLOUTS): entry["ModifyIndex"] for entry in entries}
+    return {name: values.index(key) for name, key in values.keys_of(keys.ROLLOUTS).items()}
 
 
 class RolloutStore:
@@ -34,11 +34,9 @@ class RolloutStore:
 
     def load(self) -> None:
         """Read all records. The next `write` replaces or deletes the invalid ones."""
-        entries = self._consul.get(f"/v1/kv/{keys.ROLLOUTS}?recurse&consistent")[1] or ()
-        self.records, self._indexes, self._saved = {}, rollout_indexes(entries), None
-        for name, entry in zip(self._indexes, entries, strict=True):
-            if (record := try_from_data(Rollout, decode_entry(entry))) and record.previous.name == name:
-                self.records[name] = record
+        values = read_prefix(self._consul, keys.ROLLOUTS, consistent=True)
+        self.records = {name: record for name, record in values.all(keys.ROLLOUTS).items() if record.previous.name == name}
+        self._indexes, self._saved = rollout_indexes(values), None
 
     def refresh(self, watched: Mapping[str, int]) -> None:
         """Reload if the watch has new `rollout_indexes` that differ from the copy's. A watch can lag behind `write`."""
@@ -49,9 +47,8 @@ class RolloutStore:
     def saved_versions(self, published: Specs) -> Specs:
         """Return the targets of `service.rollback`. A deploy saves them before it publishes, so they need no watch."""
         if self._saved is None or self._saved[0] != published:
-            entries = self._consul.get(f"/v1/kv/{keys.PREVIOUS_VERSIONS}?recurse&consistent")[1] or ()
-            specs = (try_from_data(ServiceSpec, decode_entry(entry)) for entry in entries)
-            self._saved = published, {spec.name: spec for spec in specs if spec}
+            specs = read_prefix(self._consul, keys.PREVIOUS_VERSIONS, consistent=True).all(keys.PREVIOUS_VERSIONS)
+            self._saved = published, {spec.name: spec for spec in specs.values()}
         return self._saved[1]
 
     def write(self, records: Mapping[str, Rollout], events: Mapping[str, Event]) -> None:
@@ -73,7 +70,7 @@ class RolloutStore:
         self.records, self._indexes = dict(records), {name: self._indexes[name] for name in records}
 
     def _operations(self, name: str, record: Rollout | None) -> list[Mapping[str, Any]]:
-        key, index = keys.rollout_key(name), self._indexes.get(name, 0)
+        key, index = keys.ROLLOUTS.of(name), self._indexes.get(name, 0)
         if record is None:
             return [{"Verb": "check-index", "Key": key, "Index": index}, {"Verb": "delete", "Key": key}]
         return [{**set_operation(key, to_data(record)), "Verb": "cas", "Index": index}]

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.capacity import can_run_on
 from ...protocol.leadership import Event, EventKind
 from ...protocol.rollouts import (
@@ -92,7 +92,7 @@ def assigned_instances(
         if worker.alive and not worker.paused:
             current = reports.get(host, {}) if worker.reachable and host not in stale else {}
             for name, spec in sorted(assignments.get(host, {}).items()):
-                instances.setdefault(keys.service_of(name), []).append(AssignedInstance(host, spec, current.get(name)))
+                instances.setdefault(naming.service_of(name), []).append(AssignedInstance(host, spec, current.get(name)))
     return instances
 
 
@@ -136,7 +136,7 @@ class RolloutTracker:
     def _remember_working(self, inputs: RolloutInputs) -> None:
         """A version that is busy, restarting or on an unavailable host during a deploy is still one to return to."""
         self._worked &= {
-            (keys.service_of(instance), revision)
+            (naming.service_of(instance), revision)
             for assigned in inputs.observed.assignments.values()
             for instance, revision in assigned.items()
         }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from ...protocol import keys
+from ...protocol import naming
 from ...protocol.applications import short_name
 from ...protocol.rollouts import Rollout, RolloutState, RouteCheckState
 from ...protocol.spec import DesiredServices, NetworkMode, PortMapping, ServiceSpec
@@ -54,7 +54,7 @@ def network_specs(
         for name, spec in sorted(assigned.items()):
             if not (spec.is_job_run or spec.unverified):
                 report = reports.get(host, {}).get(name)
-                instances.setdefault(keys.service_of(name), []).append(AssignedInstance(host, spec, report))
+                instances.setdefault(naming.service_of(name), []).append(AssignedInstance(host, spec, report))
     specs = dict(published.services)
     for name, spec in sorted(published.services.items()):
         running = _network_spec(spec, records.get(name), instances.get(name, ()))

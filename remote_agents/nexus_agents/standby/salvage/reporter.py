@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from ...common.consul import Consul, ConsulError
+from ...common.consul import Consul, ConsulError, read_key
 from ...common.runtime import Event, Lock, now, wall_time
 from ...protocol import keys
 from ...protocol.codec import to_data
@@ -22,7 +22,7 @@ class SalvageReporter:
 
     def __init__(self, image: Image, host: str, consul: Consul) -> None:
         self._image, self._host, self._consul = image, host, consul
-        self._key, self._lock = keys.salvage_report_key(host, image.app), Lock()
+        self._key, self._lock = keys.SALVAGE_REPORTS.of(host, image.app), Lock()
         self._reported: tuple[StrandedCopy, ...] | None = None
         self._reported_at = 0.0
         self.due = Event()
@@ -45,7 +45,7 @@ class SalvageReporter:
 
     def _report(self, copies: tuple[StrandedCopy, ...]) -> None:
         with self._lock, suppress(ConsulError):
-            if self._reported is None and not copies and self._consul.read(self._key)[1] is None:
+            if self._reported is None and not copies and read_key(self._consul, self._key).data(self._key) is None:
                 self._reported = ()  # most hosts never need the key
             if copies != self._reported or (copies and now() - self._reported_at >= REPORT_INTERVAL):
                 self._consul.put(f"/v1/kv/{self._key}", to_data(SalvageReport(at=wall_time(), copies=copies)))

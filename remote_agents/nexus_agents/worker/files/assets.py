@@ -19,7 +19,7 @@ from pathlib import Path
 
 from ...common.notify import log
 from ...common.runtime import sleep, wall_time
-from ...protocol.keys import unit_name
+from ...protocol.naming import unit_name
 from ..units.service import UNIT_DIR
 from . import asset_versions
 

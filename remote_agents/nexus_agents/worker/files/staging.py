@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from urllib.parse import quote
 
-from ...protocol.keys import service_of
+from ...protocol.naming import service_of
 from ...protocol.service_files import SERVICES_DIR, file_digest, project_file_name, secrets_name
 from ...protocol.spec import FileMount, ServiceSpec
 from . import asset_versions, source

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...common.probes import CheckResult
 from ...common.runtime import now
-from ...protocol.keys import instance_id
+from ...protocol.naming import instance_id
 from ...protocol.spec import HealthCheck
 from ..files.secret_masking import make_masker
 from .docker_exec import EXIT_KILLED, DockerError, exec_in_container

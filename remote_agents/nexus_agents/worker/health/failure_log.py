@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from ...protocol.keys import release_unit, service_of, unit_name
+from ...protocol.naming import release_unit, service_of, unit_name
 from ..release_units import one_off_name
 from .failure_reason import read_journal
 from .log_excerpt import Excerpt, select_excerpt

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...common.runtime import wall_time
-from ...protocol.keys import unit_name
+from ...protocol.naming import unit_name
 from ...protocol.reports import InstanceState
 from ..files.secret_masking import make_masker
 from ..lifecycle import Evaluation

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import stat
 
-from ...protocol.keys import instance_id
+from ...protocol.naming import instance_id
 from ...protocol.spec import CheckKind, ServiceSpec
 
 RUNTIME_ROOT = "/run"

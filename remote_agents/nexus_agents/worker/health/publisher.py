@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from ...common.consul import Consul, ConsulError
+from ...common.consul import Consul, ConsulError, read_key
 from ...common.runtime import Event, Lock, Thread, now, sleep
 from ...protocol import keys
 from ...protocol.codec import to_data
@@ -26,7 +26,7 @@ class HealthPublisher(Thread):
 
     def __init__(self, consul: Consul, host: str, is_passing: Callable[[str, str], bool]) -> None:
         super().__init__(name="health publisher", daemon=True)
-        self._consul, self._key, self._is_passing = consul.clone(), keys.health_key(host), is_passing
+        self._consul, self._key, self._is_passing = consul.clone(), keys.INSTANCE_HEALTH.of(host), is_passing
         self._due, self._shutdown_written = Event(), Event()
         self._is_shutting_down = False
         self._listed: Mapping[str, InstanceHealth] | None = None  # None until the worker knows what is running
@@ -94,7 +94,7 @@ class HealthPublisher(Thread):
         withdrawn = {name: at for name, at in self._withdrawn_at.items() if name not in listed}
         stored, self._stored, self._withdrawn_at = self._stored, None, withdrawn
         data = to_data(health)
-        if stored not in (None, health) or self._consul.read(self._key)[1] != data:
+        if stored not in (None, health) or read_key(self._consul, self._key).data(self._key) != data:
             self._consul.put(f"/v1/kv/{self._key}", data)
         self._stored = health
         self._passing = {(name, entry.revision) for name, entry in health.instances.items() if entry.passing}

@@ -14,7 +14,7 @@ from urllib.parse import urlencode
 from ...common.docker_api import DOCKER_SOCKET
 from ...common.runtime import wall_time
 from ...common.unix_http import UnixConnection
-from ...protocol.keys import instance_id, unit_name
+from ...protocol.naming import instance_id, unit_name
 from ..resource_usage import DOCKER_TIMEOUT
 
 JOURNAL_TIMEOUT = 3.0  # seconds

@@ -14,7 +14,7 @@ from typing import Any
 
 from ...common.atomic_files import write_atomically
 from ...common.notify import log
-from ...protocol.keys import unit_name
+from ...protocol.naming import unit_name
 from ...protocol.reports import InstanceState, RecentRestarts
 from ...protocol.spec import ServiceSpec
 from ..lifecycle import Evaluation, Unit

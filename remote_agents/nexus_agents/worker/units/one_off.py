@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from ...common.atomic_files import write_atomically
-from ...protocol.keys import instance_id
+from ...protocol.naming import instance_id
 from ...protocol.spec import CheckKind, NetworkMode, ServiceSpec
 from .. import network
 from ..files import staging, temporary

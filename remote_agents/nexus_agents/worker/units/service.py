@@ -9,7 +9,7 @@ from types import MappingProxyType
 
 from ...common import docker_api
 from ...protocol.applications import DEFAULT_APP, short_name
-from ...protocol.keys import SERVICES_SLICE, instance_id, service_of
+from ...protocol.naming import SERVICES_SLICE, instance_id, service_of
 from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
 from .. import network
 from ..files import temporary

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from ...common.consul import Consul, ConsulError
+from ...common.consul import Consul, ConsulError, read_key
 from ...common.runtime import Event, Thread, now, sleep
-from ...protocol import keys
+from ...protocol import keys, naming
 from ...protocol.spec import Replicas, ServiceSpec
 from .. import systemd
 from ..lifecycle import Unit
@@ -57,9 +57,9 @@ class VolumeHandover:
         """Return a message if a stopping service may still write to one of the spec's volumes, or an empty string."""
         volumes = set(spec.pinned_volumes)
         # A member takes over the volume of the single server, whose name stays assigned.
-        predecessors = [name for name in self._outdated if keys.service_of(name) == spec.member_of]
+        predecessors = [name for name in self._outdated if naming.service_of(name) == spec.member_of]
         for name in (*self._leaving, *predecessors):
-            if keys.service_of(name) == spec.name and not spec.in_place:
+            if naming.service_of(name) == spec.name and not spec.in_place:
                 continue  # with `update: start-first`, the operator has allowed two versions to share the volumes
             if shared := volumes & self._volumes.get(name, volumes):
                 return f"waiting for {name} to stop, because it may still write to {min(shared)}"
@@ -141,8 +141,8 @@ class VolumeHistory(Thread):
         """Run the pending queries and write the pending records. Raises ConsulError."""
         before = self._assignments_index, self._existed
         if self._assignments_index is None:
-            self._assignments_index = self._consul.read(keys.assignment_key(self._host), consistent=True)[0]
-        self._existed = {v: self._consul.read(self._key(v), consistent=True)[0] > 0 for v in sorted(self._missing)}
+            self._assignments_index = self._read_index(keys.ASSIGNMENTS.of(self._host))
+        self._existed = {v: self._read_index(self._key(v)) > 0 for v in sorted(self._missing)}
         used = self._used
         for volume in sorted(used - self._recorded):
             self._consul.put(f"/v1/kv/{self._key(volume)}", True)
@@ -150,5 +150,8 @@ class VolumeHistory(Thread):
         if (self._assignments_index, self._existed) != before:
             self._changed.set()
 
+    def _read_index(self, key: str) -> int:
+        return read_key(self._consul, key, consistent=True).index(key)
+
     def _key(self, volume: str) -> str:
-        return keys.volume_marker_key(self._host, volume)
+        return keys.VOLUME_MARKERS.of(self._host, volume)

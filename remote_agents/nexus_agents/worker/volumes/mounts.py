@@ -6,7 +6,7 @@ import hashlib
 import os
 from contextlib import suppress
 
-from ...protocol.keys import instance_id
+from ...protocol.naming import instance_id
 from ...protocol.spec import ServiceSpec, VolumeMount
 from ...protocol.standby import STANDBY_DIRECTORY
 

@@ -187,7 +187,7 @@ def test_no_leader_alert_retries_only_the_failed_channel(
 
 
 @pytest.mark.parametrize(
-    ("key", "value"), [(keys.pause_key(keys.ALL_HOSTS), {}), (f"{keys.SILENCES}all.all", {"rule": "", "host": ""})]
+    ("key", "value"), [(keys.PAUSES.of(keys.ALL_HOSTS), {}), (f"{keys.SILENCES}all.all", {"rule": "", "host": ""})]
 )
 def test_no_leader_alert_waits_for_a_pause_or_silence_to_expire(
     server: RealConsul, receiver: ReceivedRequests, clock: Clock, tmp_path: Path, key: str, value: dict[str, str]

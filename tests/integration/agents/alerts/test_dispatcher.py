@@ -12,12 +12,13 @@ import pytest
 
 from nexus_agents.alerts import dispatcher, outbox
 from nexus_agents.alerts.dispatcher import HEARTBEAT, Dispatcher
-from nexus_agents.common.consul import Consul, decode_entry
+from nexus_agents.common.consul import Consul, parse_view
 from nexus_agents.protocol.alerts import Notification, NotificationState
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.keys import ALERT_OUTBOX
 from tests.support.alert_receivers import ReceivedRequests, http_receiver
 from tests.support.consul.real_api import real_consul
+from tests.support.kv_views import read_json, stored_json
 from tests.support.local_servers import TIMEOUT, wait
 from tests.support.messages import make_notification
 
@@ -51,7 +52,7 @@ def outbox_entries(consul: Consul) -> list[dict[str, Any]]:
 
 
 def read_message(consul: Consul, name: str) -> Notification:
-    return from_data(Notification, consul.read(ALERT_OUTBOX + name)[1])
+    return from_data(Notification, read_json(consul, ALERT_OUTBOX + name)[1])
 
 
 def enqueue(consul: Consul, name: str, at: float, channels: list[str], **overrides: Any) -> None:
@@ -65,7 +66,7 @@ def make_sender(consul: Consul, channels: Mapping[str, Any], host: str = "m1", *
     instance = Dispatcher(consul, settings, PROGRAM)
 
     def tick() -> None:
-        instance.update(outbox_entries(consul))
+        instance.update(parse_view(outbox_entries(consul)))
         instance.tick()
 
     return tick
@@ -77,7 +78,7 @@ def test_thread_sends_after_an_update(consul: Consul, receiver: ReceivedRequests
         consul, {"host": "m1", "order": ["m1"], "channels": {"webhook": {"url": receiver.address}}}, PROGRAM
     )
     instance.start()
-    instance.update(outbox_entries(consul))
+    instance.update(parse_view(outbox_entries(consul)))
     wait(lambda: read_message(consul, "1").done_at)
     assert [body["id"] for body in receiver.json()] == ["1"]
 
@@ -131,7 +132,7 @@ def test_message_for_a_removed_channel_goes_to_the_new_channel(
     enqueue(consul, "1", time.time(), ["slack"])
     enqueue(consul, "2", time.time(), ["slack"], sent={"ntfy": "m1"})
     tick = make_sender(consul, {"webhook": {"url": receiver.address}})
-    clock.until(lambda: all(from_data(Notification, decode_entry(entry)).done_at for entry in outbox_entries(consul)), tick)
+    clock.until(lambda: all(from_data(Notification, stored_json(entry)).done_at for entry in outbox_entries(consul)), tick)
     assert [body["id"] for body in receiver.json()] == ["1"]  # message 2 was already delivered through ntfy
     assert read_message(consul, "1").sent == {"webhook": "m1"}
 

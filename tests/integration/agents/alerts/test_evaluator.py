@@ -11,7 +11,7 @@ import pytest
 from nexus_agents.alerts import evaluator, incidents, outbox, sender
 from nexus_agents.alerts.dispatcher import Dispatcher
 from nexus_agents.alerts.evaluator import Evaluator
-from nexus_agents.common.consul import KvSnapshot, decode_entry
+from nexus_agents.common.consul import parse_view
 from nexus_agents.common.runtime import wall_time
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import AlertState, HostFacts, Notification, NotificationState, Silence
@@ -26,6 +26,7 @@ from tests.sim.consul_model.backends import RealConsul
 from tests.support.alert_receivers import ReceivedRequests, http_receiver, mail_receiver
 from tests.support.consul.fake_nodes import ConsulWithFakeNodes
 from tests.support.consul.real_api import real_consul
+from tests.support.kv_views import stored_json
 from tests.support.local_servers import TIMEOUT
 from tests.support.messages import make_instance_report, make_notification, make_spec
 from tests.support.samples.backup_health import backup_values, failing_values
@@ -92,11 +93,17 @@ class Cluster:
         return from_data(AlertState, self.api.read(keys.ALERT_STATE)[1])
 
     def messages(self) -> list[Notification]:
-        return [from_data(Notification, decode_entry(e)) for e in self.entries() if not e["Key"].endswith("heartbeat")]
+        return [from_data(Notification, stored_json(e)) for e in self.entries() if not e["Key"].endswith("heartbeat")]
 
     def tick(self, *hosts: str) -> None:
         for host in hosts:
-            self.evaluators[host].tick(KvSnapshot(self.entries()).below(Notification, ""), {})
+            self.evaluators[host].tick(
+                {
+                    keys.ALERT_OUTBOX + name: message
+                    for name, message in parse_view(self.entries()).all(keys.ALERT_OUTBOX).items()
+                },
+                {},
+            )
 
 
 @pytest.fixture(scope="module")
@@ -210,10 +217,10 @@ def test_service_job_and_firewall_rules_fire_unless_silenced(cluster: Cluster) -
     cluster.put(f"{keys.SILENCES}disk.all", Silence(until=cluster.clock.now() + 60, rule="disk"))
     cluster.put(keys.ALERT_STATE, replace(cluster.state(), once_ready=("web",)))
     cluster.put(keys.DESIRED_SERVICES, DesiredServices(services=specs))
-    cluster.put(keys.host_facts_key("w1"), facts)
-    cluster.put(keys.report_key("w1"), WorkerReport(services={"web": looping}))
-    cluster.put(keys.release_key("web"), failed)
-    cluster.put(keys.release_key("new"), replace(failed, run_id="r2", revision="reverted"))  # no longer desired
+    cluster.put(keys.HOST_FACTS.of("w1"), facts)
+    cluster.put(keys.REPORTS.of("w1"), WorkerReport(services={"web": looping}))
+    cluster.put(keys.RELEASES.of("web"), failed)
+    cluster.put(keys.RELEASES.of("new"), replace(failed, run_id="r2", revision="reverted"))  # no longer desired
     for job, results in (
         ("report", (JobResult.SKIPPED, JobResult.FAILED)),
         ("nightly", (JobResult.MISSED, JobResult.OK)),
@@ -225,7 +232,7 @@ def test_service_job_and_firewall_rules_fire_unless_silenced(cluster: Cluster) -
             else PastRun(due=1, result=result)
             for result in results
         )
-        cluster.put(keys.job_key(job), JobState(history=history))
+        cluster.put(keys.JOBS.of(job), JobState(history=history))
     cluster.clock.until(lambda: "is down" in " ".join(m.text for m in cluster.messages()), lambda: cluster.tick("m1"))
     text = " ".join(m.text for m in cluster.messages())
     for part in (
@@ -274,7 +281,7 @@ def test_message_is_sent_once_after_other_senders_fail(cluster: Cluster) -> None
 
     def tick() -> None:
         for dispatcher in dispatchers:
-            dispatcher.update(cluster.entries())
+            dispatcher.update(parse_view(cluster.entries()))
         for dispatcher in dispatchers:  # all act on the same version of the outbox
             dispatcher.tick()
 
@@ -289,7 +296,7 @@ def test_message_is_sent_once_after_other_senders_fail(cluster: Cluster) -> None
 def test_heartbeat_is_sent_while_there_is_a_primary(cluster: Cluster) -> None:
     cluster.tick("m1")
     dispatcher = Dispatcher(cluster.api, cluster.settings("m1"), PROGRAM)
-    dispatcher.update(cluster.entries())
+    dispatcher.update(parse_view(cluster.entries()))
     dispatcher.tick()
     assert [path for path, _, _ in cluster.receiver.requests] == ["/ping"]
 

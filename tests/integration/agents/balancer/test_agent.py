@@ -104,7 +104,7 @@ def test_saved_input_is_restored_while_consul_is_unreachable(
 def test_instance_of_unknown_health_stays_in_the_saved_input(harness: BalancerHarness) -> None:
     """An agent that restarts at that moment must still use every instance that was serving."""
     harness.tick()
-    harness.consul.overrides[keys.health_key("10.0.0.1")] = None
+    harness.consul.overrides[keys.INSTANCE_HEALTH.of("10.0.0.1")] = None
     harness.tick()
     harness.restart()
     harness.balancer.restore()

@@ -15,7 +15,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.monitoring import ConsulAccess
 from tests.support.samples.cluster import bare_facts
 
-ASSIGNMENT, REPORT = f"/v1/kv/{keys.assignment_key('w1')}", f"/v1/kv/{keys.report_key('w1')}"
+ASSIGNMENT, REPORT = f"/v1/kv/{keys.ASSIGNMENTS.of('w1')}", f"/v1/kv/{keys.REPORTS.of('w1')}"
 
 
 class Server:
@@ -104,9 +104,9 @@ def test_denied_requests_are_reported_with_time_and_reason(server: Server, agent
         agent.write()
         agent.time += FAILURE_REPORT_DELAY / 2
     status = agent.status_text()
-    assert status.startswith(f"cannot read {keys.assignment_key('w1')} since 2")
+    assert status.startswith(f"cannot read {keys.ASSIGNMENTS.of('w1')} since 2")
     assert status.count("403 ACL not found") == 2
-    assert f"; cannot write {keys.report_key('w1')} since" in status
+    assert f"; cannot write {keys.REPORTS.of('w1')} since" in status
     server.codes = {REPORT: 403}
     agent.read()
     agent.write()
@@ -123,7 +123,7 @@ def test_successful_request_does_not_hide_failing_one(server: Server, agent: Age
         agent.read("/v1/agent/services")
         agent.read()
         agent.time += FAILURE_REPORT_DELAY / 2
-    assert agent.status_text().startswith(f"cannot read {keys.assignment_key('w1')}")
+    assert agent.status_text().startswith(f"cannot read {keys.ASSIGNMENTS.of('w1')}")
 
 
 def test_short_failure_is_not_reported(server: Server, agent: Agent) -> None:

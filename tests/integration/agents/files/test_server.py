@@ -97,7 +97,7 @@ def test_only_an_eligible_host_gets_a_stored_file(managers: Managers, path: str)
 
 
 def test_unverified_spec_grants_no_file(managers: Managers) -> None:
-    wider, key = replace(SPEC, labels={}), keys.assignment_key("unlabeled")
+    wider, key = replace(SPEC, labels={}), keys.ASSIGNMENTS.of("unlabeled")
     managers.put(key, Assignment(epoch=1, services={"web": wider}))
     assert managers.download("unlabeled") == CONTENT
     managers.put(key, Assignment(epoch=1, services={"web": replace(wider, unverified=True)}))
@@ -106,7 +106,7 @@ def test_unverified_spec_grants_no_file(managers: Managers) -> None:
 
 
 def test_token_cannot_write_or_read_what_workers_report(managers: Managers) -> None:
-    for key in (keys.report_key("w1"), keys.delivery_report_key("w1"), keys.delivery_needs_key("w1")):
+    for key in (keys.REPORTS.of("w1"), keys.DELIVERY_REPORTS.of("w1"), keys.DELIVERY_NEEDS.of("w1")):
         managers.put(key, "value")
         with pytest.raises(ConsulError, match="403"):
             managers.client.read(key)

@@ -15,6 +15,7 @@ from nexus_agents.metrics import recorder
 from nexus_agents.metrics.openmetrics import Sample
 from nexus_agents.protocol import keys
 from tests.support.consul.real_api import real_consul
+from tests.support.kv_views import read_json
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +34,7 @@ def test_restarted_recorder_continues_stored_history(
         agent = recorder.HistoryRecorder(consul, "w1", lambda: samples)
         for _ in range(3):  # load the history, take a baseline, write a point
             agent.tick()
-        assert len(consul.read(keys.metrics_key("w1"))[1]["load"]) == expected
+        assert len(read_json(consul, keys.METRICS.of("w1"))[1]["load"]) == expected
     disconnected = recorder.HistoryRecorder(Consul(None, "127.0.0.1:1"), "w2", lambda: samples)
     disconnected.tick()
-    assert consul.read(keys.metrics_key("w2")) == (0, None)
+    assert read_json(consul, keys.METRICS.of("w2")) == (0, None)

@@ -31,8 +31,8 @@ def test_move_fails_after_a_shrink_or_a_hold(tmp_path: Path) -> None:
             operations = backup_move_operations("data", "w2", observe(VolumePlacement("w1", index=index)), specs_index)
             return api.request("PUT", "/v1/txn", json.dumps([{"KV": operation} for operation in operations]), {}).status
 
-        before = write(keys.DESIRED_SERVICES, "three"), write(keys.volume_key("data"), "w1")
-        shrunk = write(keys.DESIRED_SERVICES, "one"), write(keys.volume_key("data"), "w1")
+        before = write(keys.DESIRED_SERVICES, "three"), write(keys.VOLUMES.of("data"), "w1")
+        shrunk = write(keys.DESIRED_SERVICES, "one"), write(keys.VOLUMES.of("data"), "w1")
         assert move(*before) == HTTPStatus.CONFLICT
-        held = write(keys.volume_key("data"), "held")
+        held = write(keys.VOLUMES.of("data"), "held")
         assert (move(*shrunk), move(shrunk[0], held)) == (HTTPStatus.CONFLICT, HTTPStatus.OK)

@@ -44,29 +44,29 @@ def test_records_follow_the_hosts_and_are_rewritten_after_a_restore(primary: Pri
     primary.deploy(NEW)
     publisher = publisher_of(primary)
     publisher.sync()
-    before = primary.get(keys.delivery_needs_key("m1"))
-    [own], [other] = before["artifacts"], primary.get(keys.delivery_needs_key("w2"))["artifacts"]
+    before = primary.get(keys.DELIVERY_NEEDS.of("m1"))
+    [own], [other] = before["artifacts"], primary.get(keys.DELIVERY_NEEDS.of("w2"))["artifacts"]
     assert (own["peers"], other["peers"], own["ticket"]) == (["w2"], ["m1"], other["ticket"])
-    assert primary.get(keys.delivery_needs_key("lb")) is None
+    assert primary.get(keys.DELIVERY_NEEDS.of("lb")) is None
     publisher_of(primary).sync()
-    assert primary.get(keys.delivery_needs_key("m1")) == before
+    assert primary.get(keys.DELIVERY_NEEDS.of("m1")) == before
     primary.server.call("DELETE", f"/v1/kv/{keys.DELIVERY}?recurse")
     publisher.sync()
-    assert primary.get(keys.delivery_needs_key("w2"))
+    assert primary.get(keys.DELIVERY_NEEDS.of("w2"))
     primary.put(keys.DESIRED_HOSTS, HOSTS)
     publisher.sync()
-    assert primary.get(keys.delivery_needs_key("w2")) is None
-    assert "peers" not in primary.get(keys.delivery_needs_key("m1"))["artifacts"][0]
+    assert primary.get(keys.DELIVERY_NEEDS.of("w2")) is None
+    assert "peers" not in primary.get(keys.DELIVERY_NEEDS.of("m1"))["artifacts"][0]
 
 
 def test_need_for_a_registry_image_follows_the_standby(primary: Primary) -> None:
     primary.deploy(BOXED)
     publisher = publisher_of(primary)
     for active, standby in (("m1", "w2"), ("w2", "m1")):
-        primary.put(keys.standby_key("default"), StandbyRecord(active=active, standby=standby, volumes=("data",)))
+        primary.put(keys.STANDBY_RECORDS.of("default"), StandbyRecord(active=active, standby=standby, volumes=("data",)))
         publisher.sync()
-        [entry] = primary.get(keys.delivery_needs_key(standby))["artifacts"]
-        assert (entry["artifact"]["name"], primary.get(keys.delivery_needs_key(active))) == (BOXED.image, None)
+        [entry] = primary.get(keys.DELIVERY_NEEDS.of(standby))["artifacts"]
+        assert (entry["artifact"]["name"], primary.get(keys.DELIVERY_NEEDS.of(active))) == (BOXED.image, None)
 
 
 def test_former_primary_cannot_write_records(primary: Primary) -> None:
@@ -74,7 +74,7 @@ def test_former_primary_cannot_write_records(primary: Primary) -> None:
     primary.put(keys.EPOCH, 99)
     with pytest.raises(ConsulError):
         publisher_of(primary).sync()
-    assert primary.get(keys.delivery_needs_key("m1")) is None
+    assert primary.get(keys.DELIVERY_NEEDS.of("m1")) is None
 
 
 @pytest.mark.parametrize(("lacking", "chosen"), [(["m1"], "w2"), (["w2"], "m1"), (["m1", "w2"], "m1")])

@@ -21,6 +21,7 @@ from nexus_agents.protocol.volumes import RENAMING, VolumeHold, VolumePlacement
 from tests.integration.agents.orchestrator import test_network
 from tests.integration.agents.orchestrator.test_network import JOB, Primary, service
 from tests.support.consul.kv_entries import from_api
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_instance_report
 
 server, primary = test_network.server, test_network.primary
@@ -40,12 +41,12 @@ def versions(primary: Primary) -> set[str]:
 
 
 def running_releases(primary: Primary) -> list[str]:
-    return list((primary.get(keys.release_assignment_key("m1")) or {}).get("releases", ()))
+    return list((primary.get(keys.RELEASE_ASSIGNMENTS.of("m1")) or {}).get("releases", ()))
 
 
 def health(primary: Primary, name: str) -> ServiceHealth:
     entries, checks = (primary.consul.get(path)[1] for path in ("/v1/kv/?recurse", "/v1/health/state/any"))
-    return next(s for s in parse_services_health(from_api(entries), checks).services if s.name == name)
+    return next(s for s in parse_services_health(kv_view(from_api(entries)), checks).services if s.name == name)
 
 
 def report(primary: Primary, crashing: str = "", **releases: ReleaseState) -> None:
@@ -55,8 +56,8 @@ def report(primary: Primary, crashing: str = "", **releases: ReleaseState) -> No
         instances[name] = make_instance_report(revision=spec.revision, address=spec.address, passing=True)
         if f"{spec.name}:{spec.revision}" == crashing:
             instances[name] = replace(instances[name], passing=False, state=InstanceState.CRASH_LOOP, failures=3)
-    results = {n: ReleaseReport(run_id=primary.get(keys.release_key(n))["run_id"], state=s) for n, s in releases.items()}
-    primary.put(keys.report_key("m1"), WorkerReport(services=instances, releases=results))
+    results = {n: ReleaseReport(run_id=primary.get(keys.RELEASES.of(n))["run_id"], state=s) for n, s in releases.items()}
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(services=instances, releases=results))
     primary.run()
     primary.confirm()
 
@@ -110,7 +111,7 @@ def test_services_behind_a_revert_are_ready_in_their_old_version(primary: Primar
     assert not health(primary, "api").is_converged
     report(primary)
     assert (health(primary, "api").is_converged, versions(primary)) == (True, {"db:r1", "api:r1"})
-    primary.put(keys.rollout_key("db"), primary.get(keys.rollout_key("db")) | {"state": "updating"})
+    primary.put(keys.ROLLOUTS.of("db"), primary.get(keys.ROLLOUTS.of("db")) | {"state": "updating"})
     assert not health(primary, "api").is_converged
 
 
@@ -127,7 +128,7 @@ def test_lost_instances_return_without_their_dependency(primary: Primary) -> Non
     start(primary, DB, API)
     report(primary, crashing="db:r1")
     for desired in (API, *updated(API)):
-        primary.put(keys.assignment_key("m1"), {"epoch": 1, "services": {"db": primary.assigned()["db"]}})
+        primary.put(keys.ASSIGNMENTS.of("m1"), {"epoch": 1, "services": {"db": primary.assigned()["db"]}})
         primary.fail_over()
         primary.deploy(DB, desired)
         assert versions(primary) == {"db:r1", "api:r1"}
@@ -137,7 +138,7 @@ def test_dependency_without_replicas_is_not_awaited(primary: Primary) -> None:
     primary.deploy(service("db", 0), API)
     assert versions(primary) == {"api:r1"}
     primary.deploy()
-    assert primary.get(keys.approved_version_key("api")) is None
+    assert primary.get(keys.APPROVED_VERSIONS.of("api")) is None
 
 
 def test_failed_release_command_changes_no_service_or_job(primary: Primary) -> None:
@@ -146,7 +147,7 @@ def test_failed_release_command_changes_no_service_or_job(primary: Primary) -> N
     web, *others = updated(WEB, WORKER, job)
     primary.deploy(web, *others)
     report(primary, web=ReleaseState.FAILED)
-    primary.put(keys.job_run_request_key("job"), {})
+    primary.put(keys.JOB_RUN_REQUESTS.of("job"), {})
     primary.run()
     assert versions(primary) == {"web:r1", "worker:r1", "job:r1"}
     assert primary.get(keys.BLOCKED_SERVICES).keys() == {"web", "worker", "job"}
@@ -158,7 +159,7 @@ def test_job_keeps_running_during_its_first_wait(primary: Primary) -> None:
     start(primary, replace(WEB, release=()), replace(JOB, revision="r1"))
     primary.deploy(*updated(WEB, replace(JOB, awaited_releases=("web",))))
     report(primary, web=ReleaseState.FAILED)
-    primary.put(keys.job_run_request_key("job"), {})
+    primary.put(keys.JOB_RUN_REQUESTS.of("job"), {})
     primary.run()
     assert versions(primary) == {"web:r1", "job:r1"}
 
@@ -166,7 +167,7 @@ def test_job_keeps_running_during_its_first_wait(primary: Primary) -> None:
 def test_new_job_does_not_run_before_the_release_command(primary: Primary) -> None:
     primary.deploy(WEB, replace(JOB, awaited_releases=("web",)))
     report(primary)
-    primary.put(keys.job_run_request_key("job"), {})
+    primary.put(keys.JOB_RUN_REQUESTS.of("job"), {})
     primary.run()
     assert versions(primary) == set()
 
@@ -209,13 +210,13 @@ def test_stop_first_service_keeps_its_old_version_while_it_has_no_instance(prima
 
 def test_approved_version_does_not_return_to_the_old_name_of_its_volume(primary: Primary) -> None:
     start(primary, DB, replace(API, volumes=(VolumeMount(source="old", target="/data"),)))
-    primary.put(keys.volume_key("old"), VolumePlacement(host="m1", hold=VolumeHold(reason=RENAMING)))
+    primary.put(keys.VOLUMES.of("old"), VolumePlacement(host="m1", hold=VolumeHold(reason=RENAMING)))
     for _ in range(2):
         report(primary, crashing="db:r1")
-    values = {key: encode(primary.get(key)) for key in (keys.DESIRED_SERVICES, keys.approved_version_key("api"))}
-    for key, message in {**renamed_records(values, "old", "new"), keys.volume_key("new"): {"host": "m1"}}.items():
+    values = {key: encode(primary.get(key)) for key in (keys.DESIRED_SERVICES, keys.APPROVED_VERSIONS.of("api"))}
+    for key, message in {**renamed_records(kv_view(values), "old", "new"), keys.VOLUMES.of("new"): {"host": "m1"}}.items():
         primary.put(key, message)
-    primary.consul.transact([{"Verb": "delete", "Key": keys.volume_key("old")}])
+    primary.consul.transact([{"Verb": "delete", "Key": keys.VOLUMES.of("old")}])
     primary.run()
     assert [volume for spec in primary.assigned().values() for volume in spec.pinned_volumes] == ["new"]
 
@@ -229,7 +230,7 @@ def test_release_command_of_a_running_version_repeats_on_request(primary: Primar
     start(primary, replace(WEB, **fields), WORKER)
     running = primary.assigned()
     for result in (ReleaseState.FAILED, ReleaseState.DONE):
-        primary.put(keys.release_key("web"), repeat_request("r1"))
+        primary.put(keys.RELEASES.of("web"), repeat_request("r1"))
         assert not health(primary, "web").is_converged
         report(primary)
         assert running_releases(primary) == ["web"]
@@ -246,9 +247,9 @@ def test_retried_version_and_its_workers_wait_for_the_repeated_command(primary: 
     report(primary, crashing="web:r2")
     report(primary)
     assert versions(primary) == {"web:r1", "worker:r1"}
-    primary.put(keys.release_key("web"), repeat_request("r2"))
+    primary.put(keys.RELEASES.of("web"), repeat_request("r2"))
     for name in ("web", "worker"):
-        primary.put(keys.rollout_key(name), from_data(Rollout, primary.get(keys.rollout_key(name))).retried())
+        primary.put(keys.ROLLOUTS.of(name), from_data(Rollout, primary.get(keys.ROLLOUTS.of(name))).retried())
     report(primary)
     report(primary)
     assert (versions(primary), running_releases(primary)) == ({"web:r1", "worker:r1"}, ["web"])
@@ -260,15 +261,15 @@ def test_request_that_precedes_its_version_does_not_retry_the_failed_one(primary
     start(primary, WEB)
     primary.deploy(*updated(WEB))
     report(primary, web=ReleaseState.FAILED)
-    primary.put(keys.release_key("web"), repeat_request("r3"))
+    primary.put(keys.RELEASES.of("web"), repeat_request("r3"))
     report(primary)
     assert (running_releases(primary), versions(primary)) == ([], {"web:r1"})
     primary.deploy(replace(WEB, revision="r3"))
-    assert primary.get(keys.release_key("web"))["spec"]["revision"] == "r3"
+    assert primary.get(keys.RELEASES.of("web"))["spec"]["revision"] == "r3"
 
 
 def fail_repeat(primary: Primary) -> None:
-    primary.put(keys.release_key("web"), repeat_request("r1"))
+    primary.put(keys.RELEASES.of("web"), repeat_request("r1"))
     report(primary)
     report(primary, web=ReleaseState.FAILED)
 

@@ -18,6 +18,7 @@ from nexus_agents.worker.health.checks import build_check
 from tests.integration.agents.orchestrator import test_network
 from tests.integration.agents.orchestrator.test_dependencies import API, report, running_releases, start, updated, versions
 from tests.integration.agents.orchestrator.test_network import Primary, service
+from tests.support.kv_views import read_json
 from tests.support.messages import make_instance_report
 
 server, primary = test_network.server, test_network.primary
@@ -41,10 +42,10 @@ def revisions(primary: Primary) -> str:
 
 def report_all(primary: Primary, *, passing: bool) -> None:
     """Report on the current assignment, with its version."""
-    index, stored = primary.consul.read(keys.assignment_key("m1"))
+    index, stored = read_json(primary.consul, keys.ASSIGNMENTS.of("m1"))
     assigned = primary.assigned().items()
     instances = {n: make_instance_report(revision=s.revision, address=s.address, passing=passing) for n, s in assigned}
-    primary.put(keys.report_key("m1"), WorkerReport(epoch=stored["epoch"], index=index, services=instances))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(epoch=stored["epoch"], index=index, services=instances))
     primary.run()
 
 
@@ -69,7 +70,7 @@ def test_waiting_version_does_not_fall_back_to_another_generation(primary: Prima
 
 def test_old_generation_leaves_a_paused_host(primary: Primary) -> None:
     start(primary, PROXY, *MEMBERS)
-    primary.put(keys.pause_key("m1"), Pause(until=wall_time() + 600))
+    primary.put(keys.PAUSES.of("m1"), Pause(until=wall_time() + 600))
     primary.deploy(SINGLE)
     assert versions(primary) == set()
     assert all(draining for name in ("db", "db-1") for *_, draining in primary.endpoints(name))
@@ -77,10 +78,10 @@ def test_old_generation_leaves_a_paused_host(primary: Primary) -> None:
 
 def test_hold_unassigns_all_members(primary: Primary) -> None:
     start(primary, PROXY, *MEMBERS)
-    primary.put(keys.volume_key("data"), VolumePlacement(host="m1", hold=VolumeHold(reason="restoring")))
+    primary.put(keys.VOLUMES.of("data"), VolumePlacement(host="m1", hold=VolumeHold(reason="restoring")))
     primary.run()
     assert versions(primary) == {"db:r1"}
-    primary.put(keys.volume_key("data"), VolumePlacement(host="m1"))
+    primary.put(keys.VOLUMES.of("data"), VolumePlacement(host="m1"))
     report(primary)
     assert revisions(primary) == "r1 r1 r1"
 
@@ -179,7 +180,7 @@ def test_release_command_waits_only_briefly_for_a_failing_member(primary: Primar
 def test_restarts_take_turns(primary: Primary) -> None:
     start(primary, PROXY, *MEMBERS)
     for member in MEMBERS:
-        primary.put(keys.restart_request_key(member.name), RestartRequest(id="a"))
+        primary.put(keys.RESTART_REQUESTS.of(member.name), RestartRequest(id="a"))
     primary.run()
     for expected in ("-- r1 r1", "r1 r1 r1", "r1 -- r1", "r1 r1 r1", "r1 r1 --", "r1 r1 r1"):
         assert revisions(primary) == expected

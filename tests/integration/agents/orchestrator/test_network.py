@@ -25,7 +25,7 @@ from nexus_agents.orchestrator.election.lock import FencedLock
 from nexus_agents.orchestrator.mesh_probes import MeshProbes
 from nexus_agents.orchestrator.primary import PrimaryLoop
 from nexus_agents.orchestrator.stale_reports import STALE_AFTER
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode, from_data, to_data
 from nexus_agents.protocol.network import (
@@ -48,6 +48,7 @@ from nexus_agents.protocol.spec import (
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.fake_nodes import ConsulWithFakeNodes
 from tests.support.consul.real_api import real_consul
+from tests.support.kv_views import kv_view, read_json
 from tests.support.messages import make_instance_report
 from tests.support.samples.network_services import HOSTS, service
 from tests.unit.agents.orchestrator.test_cluster_view import entry, make_view
@@ -89,7 +90,7 @@ class Primary:
         self.consul.put(f"/v1/kv/{key}", to_data(value))
 
     def get(self, key: str) -> Any:
-        return self.consul.read(key)[1]
+        return read_json(self.consul, key)[1]
 
     def deploy(self, *specs: ServiceSpec) -> int:
         self.put(keys.DESIRED_SERVICES, {"services": {spec.name: spec for spec in specs}})
@@ -101,16 +102,16 @@ class Primary:
             n: make_instance_report(revision=s.revision, address=s.address, passing=True)
             for n, s in self.assigned(host).items()
         }
-        self.put(keys.report_key(host), WorkerReport(services=reports))
+        self.put(keys.REPORTS.of(host), WorkerReport(services=reports))
         self.run()
 
     def confirm(self, *agents: tuple[str, str]) -> None:
         for agent in agents or AGENTS:
-            self.put(keys.confirmation_key(*agent), self.get(keys.NETWORK_TABLE)["version"])
+            self.put(keys.CONFIRMATIONS.of(*agent), self.get(keys.NETWORK_TABLE)["version"])
         self.run()
 
     def assigned(self, host: str = "m1") -> dict[str, ServiceSpec]:
-        stored = self.get(keys.assignment_key(host))
+        stored = self.get(keys.ASSIGNMENTS.of(host))
         return dict(from_data(Assignment, stored).services) if stored else {}
 
     def addresses(self) -> dict[str, str | None]:
@@ -174,7 +175,7 @@ def test_an_address_is_reused_only_after_it_has_drained_and_all_agents_have_conf
     primary.report()
     assert "old" not in primary.table().services
     primary.confirm(*AGENTS[:2])
-    primary.put(keys.confirmation_key(*AGENTS[2]), TableVersion(epoch=10**9))
+    primary.put(keys.CONFIRMATIONS.of(*AGENTS[2]), TableVersion(epoch=10**9))
     primary.fail_over()
     primary.deploy(service("a", 2))
     assert FIRST not in primary.addresses().values()
@@ -187,7 +188,7 @@ def test_job_runs_take_back_their_address_without_confirmations(primary: Primary
     primary.deploy(JOB)
     primary.report()
     for _ in range(2):
-        primary.put(keys.job_run_request_key("job"), True)
+        primary.put(keys.JOB_RUN_REQUESTS.of("job"), True)
         primary.run()
         assert primary.addresses() == {"job": FIRST} == {"job": primary.endpoints("job")[0][1]}
         primary.put(keys.STOPS + "job", {})
@@ -200,7 +201,7 @@ def test_a_job_run_without_an_address_is_skipped_with_the_reason(primary: Primar
     primary.deploy(JOB)
     primary.report()
     primary.put(keys.ADDRESS_LEDGER, "lost")
-    primary.put(keys.job_run_request_key("job"), True)
+    primary.put(keys.JOB_RUN_REQUESTS.of("job"), True)
     primary.fail_over()
     primary.run()
     event = primary.get(max(primary.consul.get(f"/v1/kv/{keys.EVENTS}?keys")[1]))
@@ -226,7 +227,7 @@ def test_a_service_address_is_reused_only_after_confirmation() -> None:
     )
     assert len(set(addresses.values())) == len(addresses) == 254
     ledger = AddressLedger(version=second, owners={a: n for n, a in addresses.items()}, withdrawn={addresses["s0"]: second})
-    stale, current = (AddressPool(ledger, HOSTS, {keys.confirmation_key(*a): v for a in AGENTS}) for v in (first, second))
+    stale, current = (AddressPool(ledger, HOSTS, {keys.CONFIRMATIONS.of(*a): v for a in AGENTS}) for v in (first, second))
     assert stale.service_addresses(["new", "s0"]) == {"s0": addresses["s0"]}
     assert "lb, m1" in stale.shortage(None)
     assert current.service_addresses(["new"]) == {"new": addresses["s0"]}
@@ -245,7 +246,7 @@ def test_a_full_assignment_blocks_until_another_worker_has_space(primary: Primar
 def test_a_full_table_blocks_and_is_written_before_the_assignment(primary: Primary) -> None:
     ports = tuple(PortMapping(host=port, container=port) for port in range(1000, 1200))
     primary.deploy(service("web", 15, ports=ports))
-    assert primary.consul.read(keys.NETWORK_TABLE)[0] < primary.consul.read(keys.assignment_key("m1"))[0]
+    assert read_json(primary.consul, keys.NETWORK_TABLE)[0] < read_json(primary.consul, keys.ASSIGNMENTS.of("m1"))[0]
     primary.add_worker()
     primary.deploy(service("web", 30, ports=ports))
     assert "network table" in primary.get(keys.BLOCKED_SERVICES)["web"]
@@ -265,10 +266,10 @@ def test_a_draining_instance_keeps_its_slot_and_address(primary: Primary) -> Non
 
 def test_a_report_with_only_release_commands_does_not_free_an_address(primary: Primary) -> None:
     primary.deploy(service("web"))
-    primary.put(keys.report_key("m1"), WorkerReport(index=0))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(index=0))
     primary.deploy(service("web", 0))
     primary.fail_over()
-    primary.put(keys.report_key("m1"), WorkerReport(epoch=primary.lock.epoch, index=0))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(epoch=primary.lock.epoch, index=0))
     primary.run()
     assert primary.endpoints("web") == [("r1", FIRST, True)]
 
@@ -278,8 +279,8 @@ def test_a_report_from_before_the_removal_does_not_free_an_address(primary: Prim
     """The worker may have started the instance since it wrote that report."""
 
     def report_nothing() -> None:
-        index, assignment = primary.consul.read(keys.assignment_key("m1"))
-        primary.put(keys.report_key("m1"), WorkerReport(epoch=assignment["epoch"], index=index))
+        index, assignment = read_json(primary.consul, keys.ASSIGNMENTS.of("m1"))
+        primary.put(keys.REPORTS.of("m1"), WorkerReport(epoch=assignment["epoch"], index=index))
         primary.run()
 
     primary.deploy(service("web"))
@@ -322,8 +323,10 @@ def test_the_old_revision_keeps_its_endpoint_until_the_new_one_is_reported(prima
 def test_a_service_is_listed_before_its_release_command_and_while_placement_is_paused(primary: Primary) -> None:
     primary.deploy(service("web", release=("migrate",)), service("alone", 0, network=NetworkMode.NONE))
     assert primary.table().services.keys() == {"web"}
-    assert primary.consul.read(keys.NETWORK_TABLE)[0] <= primary.consul.read(keys.release_assignment_key("m1"))[0]
-    primary.put(keys.pause_key(keys.ALL_HOSTS), {"until": wall_time() + 600})
+    assert (
+        read_json(primary.consul, keys.NETWORK_TABLE)[0] <= read_json(primary.consul, keys.RELEASE_ASSIGNMENTS.of("m1"))[0]
+    )
+    primary.put(keys.PAUSES.of(keys.ALL_HOSTS), {"until": wall_time() + 600})
     primary.deploy(service("api", aliases=("a",), hostname="b"))
     assert (primary.table().services["api"].aliases, primary.assigned()) == (("a", "b"), {})
 
@@ -346,7 +349,7 @@ def test_an_unverified_spec_claims_no_names_or_published_ports(primary: Primary)
     forged = service(
         "web", address=FIRST, unverified=True, aliases=("db",), ports=(PortMapping(host=1, container=1, public=True),)
     )
-    primary.put(keys.assignment_key("m1"), Assignment(epoch=1, services={"web": forged}))
+    primary.put(keys.ASSIGNMENTS.of("m1"), Assignment(epoch=1, services={"web": forged}))
     primary.run()
     assert (primary.table().services["web"].aliases, primary.table().services["web"].publish) == ((), ())
 
@@ -354,7 +357,7 @@ def test_an_unverified_spec_claims_no_names_or_published_ports(primary: Primary)
 def test_unreadable_specs_keep_their_entries(primary: Primary) -> None:
     primary.deploy(service("web", 2, aliases=("www",)))
     primary.put(keys.DESIRED_SERVICES, {"services": {"web": 1}})
-    primary.put(keys.assignment_key("m1"), {"epoch": 1, "services": {"web": 1, "web.2": 1}})
+    primary.put(keys.ASSIGNMENTS.of("m1"), {"epoch": 1, "services": {"web": 1, "web.2": 1}})
     primary.fail_over()
     assert primary.run() == 0
 
@@ -387,8 +390,8 @@ def test_instances_follow_their_host_to_a_new_subnet(primary: Primary) -> None:
 def test_a_forged_report_neither_attracts_nor_blocks_a_service(primary: Primary) -> None:
     primary.add_worker()
     forged = make_instance_report(address=FIRST, passing=True, anonymous_volumes=("/x",))
-    primary.put(keys.report_key("w2"), WorkerReport(services=dict.fromkeys(("db", "db.2", "db." + "9" * 5000), forged)))
-    primary.put(keys.confirmation_key("w2", "router"), {"epoch": "x"})
+    primary.put(keys.REPORTS.of("w2"), WorkerReport(services=dict.fromkeys(("db", "db.2", "db." + "9" * 5000), forged)))
+    primary.put(keys.CONFIRMATIONS.of("w2", "router"), {"epoch": "x"})
     primary.deploy(service("db", volumes=(VolumeMount(source="data", target="/d"),)))
     assert [e.host for e in primary.table().services["db"].endpoints] == ["m1"]
     assert primary.get(keys.ANONYMOUS_VOLUMES) is None
@@ -399,13 +402,13 @@ def test_a_huge_report_is_trimmed_before_it_is_decoded() -> None:
         "a": {"note": "\U0001f600" * 300, "anonymous_volumes": ["x"] * 50_000},
         **{f"s{n}": {} for n in range(20_000)},
     }
-    reports = make_view(reports=[entry(keys.report_key("w1"), {"services": services})]).reports()["w1"]
+    reports = make_view(reports=[entry(keys.REPORTS.of("w1"), {"services": services})]).reports()["w1"]
     assert len(reports) == 2 * MAX_INSTANCES
     assert len(encode(reports["a"])) < 1000
 
 
 def test_a_table_without_services_needs_idle_workers(primary: Primary) -> None:
-    primary.put(keys.report_key("m1"), WorkerReport(services={"web": make_instance_report()}))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(services={"web": make_instance_report()}))
     assert primary.run() == 0
     primary.report()
     assert primary.table().hosts == HOSTS.hosts
@@ -430,7 +433,7 @@ def test_a_restore_on_new_managers_keeps_all_addresses(primary: Primary, snapsho
     }
     hosts = replace(HOSTS, hosts={**HOSTS.hosts, "m2": ClusterHost(address="198.19.9.1", roles=("manager",))})
     primary.server.call("DELETE", "/v1/kv/?recurse")
-    for key, value in merge_keys({keys.DESIRED_HOSTS: encode(hosts)}, snapshots[snapshot], disks).items():
+    for key, value in merge_keys(kv_view({keys.DESIRED_HOSTS: encode(hosts)}), kv_view(snapshots[snapshot]), disks).items():
         primary.put(key, json.loads(value))
     primary.fail_over()
     primary.run()
@@ -449,7 +452,9 @@ def test_a_restore_on_new_managers_keeps_all_addresses(primary: Primary, snapsho
 
 def test_a_restore_rejects_an_address_of_another_host() -> None:
     disk = HostDiskState(1, {"a": service("a", address="198.19.2.2"), "b": service("b", address=SECOND)})
-    restored = json.loads(merge_keys({keys.DESIRED_HOSTS: encode(HOSTS)}, {}, {"m1": disk})[keys.assignment_key("m1")])
+    restored = json.loads(
+        merge_keys(kv_view({keys.DESIRED_HOSTS: encode(HOSTS)}), kv_view({}), {"m1": disk})[keys.ASSIGNMENTS.of("m1")]
+    )
     assert [spec.get("address") for spec in restored["services"].values()] == [None, SECOND]
 
 
@@ -473,7 +478,7 @@ def test_the_orchestrators_token_mirrors_instances_into_the_catalog(tmp_path: Pa
         assert passing() == [(SECOND, 81)]
         sync_catalog(consul, {})
         assert root.get("/v1/catalog/services")[1].keys() == {"consul"}
-        assert root.get(f"/v1/health/node/{keys.CATALOG_NODE}")[1] == []
+        assert root.get(f"/v1/health/node/{naming.CATALOG_NODE}")[1] == []
 
 
 @pytest.mark.slow
@@ -496,17 +501,17 @@ def test_unchanged_report_is_marked_stale_until_it_is_renewed(primary: Primary, 
         primary.run()
         return primary.get(keys.STALE_REPORTS)
 
-    primary.put(keys.report_key("m1"), WorkerReport(at=5.5))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(at=5.5))
     assert [marked_at(seconds) for seconds in (0, STALE_AFTER, STALE_AFTER + 1)] == [None, None, {"m1": 5.5}]
     primary.fail_over()
     assert marked_at(100) == {"m1": 5.5}
-    primary.put(keys.report_key("m1"), WorkerReport(at=4.5))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(at=4.5))
     assert marked_at(101) == {}
 
 
 def stop_reporting(primary: Primary, monkeypatch: pytest.MonkeyPatch, *, new_term: bool = False) -> None:
     """Let m1's report become stale."""
-    primary.put(keys.report_key("m1"), {**primary.get(keys.report_key("m1")), "at": 5.5})
+    primary.put(keys.REPORTS.of("m1"), {**primary.get(keys.REPORTS.of("m1")), "at": 5.5})
     for seconds in (0, STALE_AFTER + 1):
         monkeypatch.setattr("nexus_agents.orchestrator.primary.now", lambda at=seconds: at)
         if new_term:

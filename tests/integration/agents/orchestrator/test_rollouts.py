@@ -13,7 +13,7 @@ from fabfile.operations.cluster.restore_plan import merge_keys
 from fabfile.session.consul_client.stored_state import HostDiskState
 from nexus_agents.alerts.cluster_state import read_cluster_state
 from nexus_agents.alerts.rules import service_conditions
-from nexus_agents.common.consul import ConsulError, decode_entry
+from nexus_agents.common.consul import ConsulError
 from nexus_agents.common.runtime import wall_time
 from nexus_agents.orchestrator.rollouts.failures import BLOCKED_TIMEOUT, UNHEALTHY_TIMEOUT
 from nexus_agents.orchestrator.rollouts.store import RolloutStore
@@ -29,6 +29,7 @@ from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from tests.integration.agents.orchestrator.test_network import HOSTS, JOB, Primary, service
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import real_consul
+from tests.support.kv_views import kv_view, stored_json
 
 UP = InstanceReport(state=InstanceState.RUNNING, passing=True)
 FAILING = InstanceReport(state=InstanceState.STARTING, passing=False)
@@ -56,7 +57,7 @@ class Cluster(Primary):
         for _ in range(50):
             for host in ("m1", "w2"):
                 reports = {name: self._report(host, spec) for name, spec in self.assigned(host).items()}
-                self.put(keys.report_key(host), WorkerReport(services=reports))
+                self.put(keys.REPORTS.of(host), WorkerReport(services=reports))
             if self.always_fails_over:
                 self.fail_over()
             if not self.run():
@@ -73,17 +74,15 @@ class Cluster(Primary):
             self.settle(0, **behavior)
 
     def record(self) -> Rollout:
-        return from_data(Rollout, self.get(keys.rollout_key("web")))
+        return from_data(Rollout, self.get(keys.ROLLOUTS.of("web")))
 
     def state(self) -> tuple[RolloutState | None, list[str]]:
         """Return the state of the record of `web`, and all assigned revisions."""
         revisions = sorted(spec.revision for host in ("m1", "w2") for spec in self.assigned(host).values())
-        return self.record().state if self.get(keys.rollout_key("web")) else None, revisions
+        return self.record().state if self.get(keys.ROLLOUTS.of("web")) else None, revisions
 
     def revert_count(self) -> int:
-        return sum(
-            decode_entry(e)["kind"] == EventKind.REVERTED for e in self.consul.get(f"/v1/kv/{keys.EVENTS}?recurse")[1]
-        )
+        return sum(stored_json(e)["kind"] == EventKind.REVERTED for e in self.consul.get(f"/v1/kv/{keys.EVENTS}?recurse")[1])
 
     def alerts(self) -> list[str]:
         return [c.id for c in service_conditions(read_cluster_state(self.consul, None), {"rollout": 0}, ())]
@@ -207,9 +206,9 @@ def test_outage_of_a_dependency_does_not_count(cluster: Cluster) -> None:
 def test_paused_time_does_not_count(cluster: Cluster, host: str) -> None:
     cluster.roll(web("a"), web("b"))
     cluster.settle(b=FAILING)
-    cluster.put(keys.pause_key(host), Pause(until=wall_time() + 600))
+    cluster.put(keys.PAUSES.of(host), Pause(until=wall_time() + 600))
     cluster.settle(30)
-    cluster.server.call("DELETE", f"/v1/kv/{keys.pause_key(host)}")
+    cluster.server.call("DELETE", f"/v1/kv/{keys.PAUSES.of(host)}")
     cluster.settle()
     assert cluster.state() == (MONITORING, ["b"])
 
@@ -229,9 +228,9 @@ def test_version_that_is_busy_during_the_deploy_is_still_restored(cluster: Clust
 
 def test_version_that_is_deployed_during_a_reboot_is_still_reverted(cluster: Cluster) -> None:
     cluster.roll(web("a", in_place=True, volumes=(DATA,)))
-    cluster.put(keys.pause_key("m1"), Pause(until=wall_time() + 600))
+    cluster.put(keys.PAUSES.of("m1"), Pause(until=wall_time() + 600))
     cluster.roll(web("bad", in_place=True, volumes=(DATA,)), a=FAILING)
-    cluster.server.call("DELETE", f"/v1/kv/{keys.pause_key('m1')}")
+    cluster.server.call("DELETE", f"/v1/kv/{keys.PAUSES.of('m1')}")
     cluster.settle()
     assert cluster.state() == (REVERTED, ["a"])
 
@@ -251,7 +250,7 @@ def test_retry_during_the_revert_ignores_old_crashes_and_keeps_the_good_spec(clu
     cluster.roll(web("a"), web("b"))
     cluster.settle(a=FAILING, b=CRASHED)
     assert cluster.state() == (REVERTED, ["a", "b"])
-    cluster.put(keys.rollout_key("web"), cluster.record().retried())
+    cluster.put(keys.ROLLOUTS.of("web"), cluster.record().retried())
     cluster.settle()
     assert cluster.state() == (MONITORING, ["b"])
     cluster.settle(a=UP, b=replace(UP, recent_restarts=RecentRestarts(crashes=2)))
@@ -273,7 +272,7 @@ def test_no_record_without_a_version_to_return_to(cluster: Cluster, before: list
 
 def test_unverified_spec_is_never_restored(cluster: Cluster) -> None:
     cluster.put(
-        keys.assignment_key("m1"), Assignment(epoch=1, services={"web": web("a", unverified=True, address="198.19.1.2")})
+        keys.ASSIGNMENTS.of("m1"), Assignment(epoch=1, services={"web": web("a", unverified=True, address="198.19.1.2")})
     )
     cluster.settle()
     cluster.roll(web("bad"))
@@ -314,9 +313,9 @@ def test_no_revert_after_serving_from_another_volume(cluster: Cluster, first: In
 def test_revert_runs_no_release_command_and_lasts_while_the_next_one_runs(cluster: Cluster) -> None:
     for revision in ("a", "bad"):
         cluster.deploy(web(revision, release=("migrate",), in_place=True))
-        cluster.put(keys.release_key("web"), done := ReleaseRecord(revision=revision, state=ReleaseState.DONE))
+        cluster.put(keys.RELEASES.of("web"), done := ReleaseRecord(revision=revision, state=ReleaseState.DONE))
         cluster.settle()
-    assert (cluster.state(), from_data(ReleaseRecord, cluster.get(keys.release_key("web")))) == ((REVERTED, ["a"]), done)
+    assert (cluster.state(), from_data(ReleaseRecord, cluster.get(keys.RELEASES.of("web")))) == ((REVERTED, ["a"]), done)
     cluster.roll(web("c", release=("migrate",)))
     assert cluster.state() == (REVERTED, ["a"])
 
@@ -366,20 +365,20 @@ def test_store_splits_large_writes_and_does_not_overwrite_a_retry(cluster: Clust
     store = RolloutStore(cluster.consul, cluster.lock)
     cluster.run()
     store.write({f"s{n}": record for n in range(8)}, {})
-    cluster.put(keys.rollout_key("s0"), record.retried())
+    cluster.put(keys.ROLLOUTS.of("s0"), record.retried())
     with pytest.raises(ConsulError) as error:
         store.write({}, {})
     assert error.value.code == 409
 
 
 def test_restore_keeps_a_version_reverted_unless_its_retry_has_succeeded() -> None:
-    key, desired = keys.rollout_key("web"), {keys.DESIRED_SERVICES: encode({"services": {"web": web("b")}})}
+    key, desired = keys.ROLLOUTS.of("web"), {keys.DESIRED_SERVICES: encode({"services": {"web": web("b")}})}
     snapshot = {**desired, key: encode(Rollout(revision="b", state=REVERTED, previous=web("a")))}
     hosts = {"w1": HostDiskState(epoch=1, services={"web": web("a", restart_id="1")})}
-    restored = merge_keys({}, {**snapshot, keys.restart_request_key("web"): b"{}"}, hosts)
+    restored = merge_keys(kv_view({}), kv_view({**snapshot, keys.RESTART_REQUESTS.of("web"): b"{}"}), hosts)
     assert snapshot.items() <= restored.items()
-    assert keys.restart_request_key("web") not in restored
-    assert key not in merge_keys(desired, snapshot, {})
+    assert keys.RESTART_REQUESTS.of("web") not in restored
+    assert key not in merge_keys(kv_view(desired), kv_view(snapshot), {})
 
 
 @pytest.fixture
@@ -411,11 +410,11 @@ def test_a_draining_instance_delays_an_update_but_does_not_make_it_stop_first(sm
 def test_a_service_keeps_its_memory_while_its_volume_is_held(small: Cluster) -> None:
     database = web("a", memory_mb=300, volumes=(DATA,), in_place=True)
     small.roll(database)
-    small.put(keys.volume_key("data"), VolumePlacement(host="m1", hold=VolumeHold(reason="a backup")))
+    small.put(keys.VOLUMES.of("data"), VolumePlacement(host="m1", hold=VolumeHold(reason="a backup")))
     small.deploy(database, service("other", memory_mb=300))
     small.settle()
     assert small.assigned() == {}
-    small.put(keys.volume_key("data"), VolumePlacement(host="m1"))
+    small.put(keys.VOLUMES.of("data"), VolumePlacement(host="m1"))
     small.settle()
     assert list(small.assigned()) == ["web"]
 
@@ -425,7 +424,7 @@ def test_a_job_run_needs_memory_and_occupies_it(small: Cluster) -> None:
     for specs, expected in (((job, large), ["web"]), ((job,), ["job"]), ((job, large), ["job"])):
         small.deploy(*specs)
         small.report()
-        small.put(keys.job_run_request_key("job"), {})
+        small.put(keys.JOB_RUN_REQUESTS.of("job"), {})
         small.run()
         assert list(small.assigned()) == expected
 
@@ -435,7 +434,7 @@ def test_release_commands_run_one_at_a_time_where_two_copies_do_not_fit(small: C
     small.deploy(*specs)
     small.report()
     small.deploy(*(replace(spec, revision="b", release=("migrate",)) for spec in specs), service("other", memory_mb=50))
-    assert list(small.get(keys.release_assignment_key("m1"))["releases"]) == ["api"]
+    assert list(small.get(keys.RELEASE_ASSIGNMENTS.of("m1"))["releases"]) == ["api"]
     assert list(small.assigned()) == ["api", "web"]
 
 

@@ -42,7 +42,7 @@ def test_new_version_is_checked_only_if_the_previous_one_answers(primary: Primar
     assert requests(primary) == {"r1": "r2"}
     [(name, spec)] = primary.assigned().items()
     answer = InstanceReport(revision="r1", address=spec.address, state=InstanceState.RUNNING, route_statuses={"r2": status})
-    primary.put(keys.report_key("m1"), WorkerReport(services={name: answer}))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(services={name: answer}))
     primary.run()
     primary.fail_over()
     primary.run()
@@ -64,7 +64,7 @@ def test_server_error_is_not_attributed_to_the_host(
     }
     [new] = (name for name in reports if reports[name].revision == "r2")
     reports[new] = replace(reports[new], state=InstanceState.STARTING, passing=False, check_status=status)
-    primary.put(keys.report_key("m1"), WorkerReport(services=reports))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(services=reports))
     monkeypatch.setattr(backoff, "_timeout", lambda *_: 1e-9)
     primary.run()
     assert bool(primary.get(keys.PLACEMENT_FAILURES)) == is_avoided
@@ -87,7 +87,7 @@ def answer(primary: Primary, **by_revision: dict[str, Any]) -> None:
         name: InstanceReport(revision=s.revision, address=s.address, state=InstanceState.RUNNING, **by_revision[s.revision])
         for name, s in primary.assigned().items()
     }
-    primary.put(keys.report_key("m1"), WorkerReport(services=reports))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(services=reports))
     primary.run()
     primary.run()
 

@@ -32,13 +32,13 @@ def update(cluster: Cluster, old: list[ServiceSpec], new: list[ServiceSpec]) -> 
     cluster.deploy(*old)
     cluster.settle()
     for spec in old:
-        cluster.put(keys.previous_version_key(spec.name), spec)
+        cluster.put(keys.PREVIOUS_VERSIONS.of(spec.name), spec)
     cluster.deploy(*new)
     cluster.settle(queue2=PULLING)
 
 
 def queue_record(cluster: Cluster) -> Rollout:
-    return from_data(Rollout, cluster.get(keys.rollout_key("queue")))
+    return from_data(Rollout, cluster.get(keys.ROLLOUTS.of("queue")))
 
 
 @pytest.mark.parametrize("has_finished", [False, True])
@@ -51,7 +51,7 @@ def test_healthy_service_follows_the_revert_and_the_retry(cluster: Cluster, has_
     assert cluster.state() == (REVERTED, ["queue1", "web1"])
     assert (cluster.record().reverted_with, queue_record(cluster).reverted_with, cluster.revert_count()) == ("queue", "", 2)
     assert [spec.static_sha256 for spec in cluster.assigned().values() if spec.name == "web"] == ["old"]
-    cluster.put(keys.rollout_key("queue"), queue_record(cluster).retried())  # the deploy is interrupted after this
+    cluster.put(keys.ROLLOUTS.of("queue"), queue_record(cluster).retried())  # the deploy is interrupted after this
     cluster.settle(queue2=UP)
     assert cluster.state() == (MONITORING, ["queue2", "web2"])
     cluster.settle(web2=CRASHED)
@@ -93,7 +93,7 @@ def test_revert_from_before_an_upgrade_restarts_nothing(cluster: Cluster) -> Non
     update(cluster, [WEB1, QUEUE1], [WEB2, QUEUE2])
     failure = {"host": "m1", "instance": "queue"}
     cluster.put(
-        keys.rollout_key("queue"), {"revision": "queue2", "state": "reverted", "previous": QUEUE1, "failure": failure}
+        keys.ROLLOUTS.of("queue"), {"revision": "queue2", "state": "reverted", "previous": QUEUE1, "failure": failure}
     )
     cluster.settle()
     assert cluster.state() == (MONITORING, ["queue1", "web2"])
@@ -102,10 +102,10 @@ def test_revert_from_before_an_upgrade_restarts_nothing(cluster: Cluster) -> Non
 def test_job_runs_the_previous_code_until_the_retry(cluster: Cluster) -> None:
     update(cluster, [replace(WEB1, schedule=JOB.schedule), QUEUE1], [replace(WEB2, schedule=JOB.schedule), QUEUE2])
     cluster.settle(queue2=EXITING)
-    cluster.put(keys.job_run_request_key("web"), True)
+    cluster.put(keys.JOB_RUN_REQUESTS.of("web"), True)
     cluster.run()
     assert cluster.assigned()["web"].source_sha256 == "code1"
-    cluster.put(keys.rollout_key("queue"), queue_record(cluster).retried())
+    cluster.put(keys.ROLLOUTS.of("queue"), queue_record(cluster).retried())
     cluster.settle(queue2=UP)
     assert cluster.state()[0] is None
 

@@ -99,11 +99,11 @@ def test_dependents_keep_their_version_without_alerts(primary: Primary) -> None:
 
 
 def test_suspended_job_raises_no_alert_for_its_last_run(primary: Primary) -> None:
-    primary.put(keys.job_key("job"), JobState(history=(PastRun(due=1, result=JobResult.FAILED),)))
+    primary.put(keys.JOBS.of("job"), JobState(history=(PastRun(due=1, result=JobResult.FAILED),)))
     start(primary, JOB)
     assert alerts(primary) == ["job:job"]
     stop(primary, "job")
-    assert (alerts(primary), primary.get(keys.job_key("job"))["next_due"]) == ([], None)
+    assert (alerts(primary), primary.get(keys.JOBS.of("job"))["next_due"]) == ([], None)
 
 
 def test_stop_that_the_primary_does_not_apply_is_a_problem(primary: Primary) -> None:

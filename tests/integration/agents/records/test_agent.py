@@ -27,6 +27,7 @@ from tests.support.caddy.server import running_balancer
 from tests.support.consul.fake_nodes import ConsulWithFakeNodes
 from tests.support.consul.real_api import real_consul
 from tests.support.knot import Knot
+from tests.support.kv_views import read_json
 from tests.support.local_servers import TIMEOUT, free_ports
 
 from .conftest import APP, FOREIGN, ONE, TWO, V6
@@ -93,7 +94,7 @@ class Cluster:
 
     @property
     def status(self) -> DnsStatus:
-        return from_data(DnsStatus, self.consul.read(keys.DNS_STATUS)[1])
+        return from_data(DnsStatus, read_json(self.consul, keys.DNS_STATUS)[1])
 
 
 @pytest.fixture
@@ -139,7 +140,7 @@ def test_only_the_newest_owner_changes_records(cluster: Cluster) -> None:
 
 
 def test_drained_balancer_is_withdrawn_unless_it_is_the_last(cluster: Cluster) -> None:
-    cluster.put(keys.drain_key("b1"), Drain())
+    cluster.put(keys.DRAINS.of("b1"), Drain())
     assert cluster.run() == [TWO]
     assert (cluster.status.domains_at([ONE]), cluster.status.domains_at([TWO])) == ([], [APP])
     cluster.set_gossip("b2", "critical")
@@ -219,7 +220,7 @@ def test_removed_domain_that_was_pointed_elsewhere_keeps_its_records(cluster: Cl
 def test_last_ipv4_address_is_never_withdrawn(cluster: Cluster, knot: Knot) -> None:
     hosts = {**HOSTS, "b2": replace(HOSTS["b2"], public_addresses=(V6,))}
     cluster.put(keys.DESIRED_HOSTS, DesiredHosts(range="127.0.0.0/16", hosts=hosts))
-    cluster.put(keys.drain_key("b1"), Drain())
+    cluster.put(keys.DRAINS.of("b1"), Drain())
     assert cluster.run() == [ONE]
     cluster.set_gossip("b1", "critical")
     assert (cluster.run(), knot.lookup(APP, "AAAA")) == ([ONE], [V6])

@@ -24,7 +24,7 @@ class ScriptedConsul(Consul):
             raise ConsulError("down")
         if path.startswith("/v1/health/"):
             return 1, [{"Node": host, "CheckID": "serfHealth", "Status": "passing"} for host in self.state["live_hosts"]]
-        values = {keys.health_key(host): health for host, health in self.state["health"].items()}
+        values = {keys.INSTANCE_HEALTH.of(host): health for host, health in self.state["health"].items()}
         values[keys.NETWORK_TABLE] = self.state["table"]
         return 1, [{"Key": key, "Value": encode_value(value)} for key, value in values.items()]
 

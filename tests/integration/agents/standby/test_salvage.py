@@ -28,6 +28,7 @@ from tests.integration.agents.standby.test_copy import RECORD, Pair, pair, swapp
 from tests.support.cli_types import RunCli
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, connect, volume_hosts
+from tests.support.kv_views import read_json
 from tests.support.polling import wait_for
 
 __all__ = ["pair"]
@@ -184,7 +185,7 @@ def test_agent_reports_the_files_until_their_old_copy_is_removed(pair: Pair, tmp
         consul = Consul(None, address := f"127.0.0.1:{Api(server).port}")
 
         def reported() -> list[tuple[str, int]] | None:
-            report = try_from_data(SalvageReport, consul.read(keys.salvage_report_key("a", "shop"))[1])
+            report = try_from_data(SalvageReport, read_json(consul, keys.SALVAGE_REPORTS.of("a", "shop"))[1])
             return [(copy.name, copy.files) for copy in report.copies] if report else None
 
         argv = [sys.executable, "-c", AGENT, str(image.volumes_dir), str(image.runtime_dir), address]
@@ -211,8 +212,8 @@ def hosts(pair: Pair, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
         (hosts.root / "run/nexus-standby").symlink_to(pair.images["b"].runtime_dir)
         agents = hosts.root / "lib/nexus/nexus-agents.pyz"
         agents.write_text(agents.read_text().replace("runpy.run_module", f"{HOST_SETUP}runpy.run_module"))
-        hosts.consul.put(keys.standby_key("shop"), to_data(replace(RECORD, generation=3, active="w2", standby="w1")))
-        hosts.consul.put(keys.volume_key("data"), {"host": "w2", "hold": None})
+        hosts.consul.put(keys.STANDBY_RECORDS.of("shop"), to_data(replace(RECORD, generation=3, active="w2", standby="w1")))
+        hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w2", "hold": None})
         (tmp_path / "hosts.yml").write_text("cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\n")
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
@@ -244,7 +245,7 @@ def test_command_lists_confirms_copies_and_can_be_repeated(pair: Pair, hosts: Vo
     write(pair.data("a"), "new/photo", *ODD_NAMES)
     old_copy = take_over(pair)
     report = SalvageReport(at=time.time(), copies=count_files("w1", ledger.update(pair.images["a"])))
-    hosts.consul.put(keys.salvage_report_key("w1", "shop"), to_data(report))
+    hosts.consul.put(keys.SALVAGE_REPORTS.of("w1", "shop"), to_data(report))
     [row] = (row for row in json.loads(run_cli("volume.list", "--json")[1]) if row["name"] == old_copy)
     assert (row["state"], row["ok"]) == ("has 6 files that data lacks", False)
     assert "volume.salvage data copies them" in run_cli("volume.remove", old_copy)[2]
@@ -268,7 +269,7 @@ def test_command_works_after_the_volume_has_moved_back(pair: Pair, hosts: Volume
     take_over(pair)
     pair.send("b")
     pair.apply(replace(RECORD, generation=4, promote_from=1))
-    hosts.consul.put(keys.standby_key("shop"), to_data(replace(RECORD, generation=4, active="w1", standby="w2")))
+    hosts.consul.put(keys.STANDBY_RECORDS.of("shop"), to_data(replace(RECORD, generation=4, active="w1", standby="w2")))
     (hosts.root / "run/nexus-standby").unlink()
     (hosts.root / "run/nexus-standby").symlink_to(pair.images["a"].runtime_dir)
     salvage_while_copying(pair, run_cli, "a")

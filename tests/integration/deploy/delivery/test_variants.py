@@ -11,7 +11,6 @@ import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services.parser import parse_services
@@ -25,6 +24,7 @@ from fabfile.deploy.delivery.variants import name_version, published_variants
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
 from fabfile.session.ssh.fleet import Fleet
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import ServiceSpec

@@ -79,7 +79,7 @@ def test_only_the_empty_disk_of_a_joining_worker_is_held(tmp_path: Path) -> None
         hosts.consul.put(keys.DESIRED_HOSTS, {"range": "198.19.0.0/16", "hosts": members})
         for name, (host, content) in volumes.items():
             hosts.volume_dir(host, f"{name}/{content}").mkdir(parents=True)
-            hosts.consul.put(keys.volume_key(name), {"host": host, "hold": None})
+            hosts.consul.put(keys.VOLUMES.of(name), {"host": host, "hold": None})
         users = services(**{name: entry(source=name) for name in volumes})
         hosts.consul.put(keys.BACKUP_POLICIES, to_data(published_applications(users, cluster=BOTH).backups))
         guard_joining_workers([hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]], print)
@@ -91,7 +91,7 @@ def test_replicated_volume_is_held_only_if_no_member_has_data(tmp_path: Path) ->
     with volume_hosts(tmp_path) as hosts:
         servers, workers = [hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]]
         hosts.consul.put(keys.DESIRED_SERVICES, {"services": to_data(database_specs("w1", "w2", ""))})
-        hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None})
+        hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": None})
         hosts.volume_dir("w1", "data").mkdir(parents=True)
         hosts.volume_dir("w2", "data/rows").mkdir(parents=True)
         assert hold_empty_directories(servers, workers[:1], ["data"]) == []
@@ -108,7 +108,7 @@ def test_recovered_volume_cannot_start_empty_if_the_snapshot_has_no_marker(tmp_p
         servers, users = [hosts.fleet["m1"]], services(db=entry(source="data"))
         hosts.consul.put(keys.BACKUP_POLICIES, to_data(published_applications(users, cluster=BOTH).backups))
         if is_placed:
-            hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None})
+            hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": None})
         guard_recovered_volumes(servers, [hosts.fleet["w1"], hosts.fleet["w2"]], print)
-        marked = [host for host in ("w1", "w2") if KvStore(servers).list_keys(keys.volume_marker_key(host, "data"))]
+        marked = [host for host in ("w1", "w2") if KvStore(servers).list_keys(keys.VOLUME_MARKERS.of(host, "data"))]
         assert marked == (["w1"] if is_placed else ["w1", "w2"])

@@ -16,7 +16,7 @@ import pytest
 from fabfile.config.model.cluster import Cluster
 from fabfile.observe.monitoring import alerts
 from nexus_agents.alerts.dispatcher import Dispatcher
-from nexus_agents.common.consul import Consul, ConsulError
+from nexus_agents.common.consul import Consul, ConsulError, parse_view
 from nexus_agents.protocol import keys
 from tests.integration.agents.alerts.test_channels import PROGRAM
 from tests.sim.consul_model.backends import RealConsul
@@ -81,7 +81,7 @@ def start_dispatcher(consul_port: int, receiver: ReceivedRequests, host: str = "
     def run() -> None:
         while not stopped.wait(0.2):
             with suppress(ConsulError):
-                dispatcher.update(consul.get(OUTBOX_PATH)[1] or [])
+                dispatcher.update(parse_view(consul.get(OUTBOX_PATH)[1]))
 
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
@@ -157,7 +157,7 @@ def test_list_warns_if_alert_state_is_stale(consul_port: int, run_cli: RunCli) -
 def test_list_shows_drained_and_paused_hosts(consul_port: int, run_cli: RunCli) -> None:
     """Their alerts are suppressed, and a drain never expires, so it is easily forgotten."""
     consul = Consul(None, f"127.0.0.1:{consul_port}", 60)
-    consul.put(f"/v1/kv/{keys.drain_key('w1')}", {"reason": "a new disk", "requested_by": "ann", "since": 1e9})
+    consul.put(f"/v1/kv/{keys.DRAINS.of('w1')}", {"reason": "a new disk", "requested_by": "ann", "since": 1e9})
     consul.put(
         f"/v1/kv/{keys.HOST_REQUEST_STATUS}",
         {"requests": {"all/paused": {"text": "placement is paused until 14:00: a move (bob)"}}},

@@ -27,13 +27,14 @@ from nexus_agents.protocol.codec import to_data
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, volume_hosts
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import SECRETS
 
 pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
 SECRETS_WITH_KEY = replace(SECRETS, management=None, snapshots=str(x25519.Identity.generate()))
-ASSIGNMENT_KEY = keys.assignment_key("w1")
+ASSIGNMENT_KEY = keys.ASSIGNMENTS.of("w1")
 WEB = to_data(make_spec())
 
 
@@ -80,7 +81,7 @@ def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHost
             keys.EPOCH: 9,
             "mine": 2,
             "more": 1,
-            keys.assignment_key("w1"): {"epoch": 9, "services": {}},
+            keys.ASSIGNMENTS.of("w1"): {"epoch": 9, "services": {}},
         },
     )
     consul.call("PUT", "/v1/agent/service/register", {"Name": "since"})
@@ -98,7 +99,7 @@ def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHost
     safety_snapshot = snapshots.open_snapshot(
         SECRETS_WITH_KEY, snapshots.local_snapshot_path(state, before).read_bytes(), before
     )
-    assert (safety_snapshot.values["mine"], safety_snapshot.values["more"]) == (b"2", b"1")
+    assert (safety_snapshot.values.raw["mine"], safety_snapshot.values.raw["more"]) == (b"2", b"1")
     assert [k.name for k in snapshots.list_remote_snapshots(servers)[0]] == [before]
     assert snapshots.download_snapshot(servers[0], before) == snapshots.local_snapshot_path(state, before).read_bytes()
 
@@ -115,7 +116,7 @@ def test_truncated_snapshot_is_taken_again(hosts: VolumeHosts, consul: RealConsu
     set_keys(consul, {"mine": 1})
     follower = hosts.fleet["w1"]
     follower.http = Follower(consul)  # type: ignore[assignment]
-    assert parse_snapshot(snapshots.take_snapshot([follower, hosts.fleet["m1"]])).values["mine"] == b"1"
+    assert parse_snapshot(snapshots.take_snapshot([follower, hosts.fleet["m1"]])).values.raw["mine"] == b"1"
     with pytest.raises(HostError, match="incomplete"):
         snapshots.take_snapshot([follower])
 
@@ -144,28 +145,28 @@ def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consu
     assert (hosts.root / "m1/nexus-orchestrator/epoch").read_text() == f"{41 + NEW_MANAGERS_EPOCH_GAP}\n"
     assert seed_epoch(servers, remotes) is None
     with refused(Refusal.ORPHANED_SERVICES, naming="w1") as caught:
-        require_no_orphaned_workers(read_service_keys(servers), remotes)
+        require_no_orphaned_workers(kv_view(read_service_keys(servers)), remotes)
     assert "snapshot.restore" in caught.value.hint
-    set_keys(consul, {keys.health_key("w1"): {"instances": {}}})
+    set_keys(consul, {keys.INSTANCE_HEALTH.of("w1"): {"instances": {}}})
     restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
     epoch = 41 + NEW_MANAGERS_EPOCH_GAP + RESTORE_EPOCH_GAP
     assert read_keys(consul) == {
         keys.EPOCH: epoch,
         keys.DESIRED_SERVICES: {"services": {"web": {"app": "default"}}},
-        keys.health_key("w1"): {"instances": {}},
+        keys.INSTANCE_HEALTH.of("w1"): {"instances": {}},
         ASSIGNMENT_KEY: {"epoch": epoch, "services": {"web": {**WEB, "unverified": True}}},
     }
-    require_no_orphaned_workers(read_service_keys(servers), remotes)
+    require_no_orphaned_workers(kv_view(read_service_keys(servers)), remotes)
 
 
 def test_forged_spec_is_marked_and_cannot_claim_a_volume(hosts: VolumeHosts, consul: RealConsul) -> None:
     servers = [hosts.fleet["m1"]]
-    set_keys(consul, {keys.DESIRED_SERVICES: {"services": {}}, keys.volume_key("data"): {"host": "w2", "hold": None}})
+    set_keys(consul, {keys.DESIRED_SERVICES: {"services": {}}, keys.VOLUMES.of("data"): {"host": "w2", "hold": None}})
     cache_assignment(hosts, 41, web={**WEB, "volumes": [{"source": "data", "target": "/d"}]})
     restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
     assert list(read_keys(consul)[ASSIGNMENT_KEY]["services"]) == ["web"]
     assert read_keys(consul)[ASSIGNMENT_KEY]["services"]["web"]["unverified"]
-    assert f"kv put {keys.volume_key('data')}" in hosts.messages[-1]
+    assert f"kv put {keys.VOLUMES.of('data')}" in hosts.messages[-1]
 
 
 def test_leadership_keys_are_not_desired_state(hosts: VolumeHosts, consul: RealConsul) -> None:
@@ -225,6 +226,6 @@ def test_restore_publishes_backup_policies_and_disabling_deletes_them(hosts: Vol
     hosts.fleet.cluster = replace(without, backups={"nearby": BackupDestination(host="w2")})
     restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
     assert read_keys(consul)[keys.BACKUP_POLICIES]["destinations"] == ["nearby"]
-    set_keys(consul, {keys.backup_report_key("w1", "data"): {}, keys.repository_ledger_key("data", "nearby"): {}})
+    set_keys(consul, {keys.BACKUP_REPORTS.of("w1", "data"): {}, keys.REPOSITORY_LEDGERS.of("data", "nearby"): {}})
     publish_repositories(servers, without, now=0)
     assert list(read_keys(consul)) == [keys.EPOCH]

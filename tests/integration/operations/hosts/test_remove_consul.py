@@ -162,8 +162,8 @@ def test_unmanaged_consul_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.slow
 def test_dead_server_is_removed_with_its_keys(servers: dict[str, Any]) -> None:
     for host in ("m3", "m30"):
-        backups = keys.backup_report_key(host, "data"), keys.drill_report_key(host, "data")
-        for key in (*backups, keys.report_key(host), keys.health_key(host), keys.confirmation_key(host, "router")):
+        backups = keys.BACKUP_REPORTS.of(host, "data"), keys.DRILL_REPORTS.of(host, "data")
+        for key in (*backups, keys.REPORTS.of(host), keys.INSTANCE_HEALTH.of(host), keys.CONFIRMATIONS.of(host, "router")):
             assert servers["m1"].request("PUT", f"/v1/kv/{key}", b"{}").body == b"true"
     servers["m3"].kill()
     others = [servers["m1"], servers["m2"]]
@@ -171,19 +171,19 @@ def test_dead_server_is_removed_with_its_keys(servers: dict[str, Any]) -> None:
     remove.remove_dead_member("m3", (servers["m3"].address,), others)
     remove.delete_host_keys("m3", others)
     eventually(lambda: set(voters(servers["m1"])) == {"m1", "m2"} == members(servers["m1"]))
-    remaining = [keys.backup_report_key("m30", "data"), keys.drill_report_key("m30", "data")]
-    remaining += [keys.confirmation_key("m30", "router"), keys.health_key("m30"), keys.report_key("m30")]
+    remaining = [keys.BACKUP_REPORTS.of("m30", "data"), keys.DRILL_REPORTS.of("m30", "data")]
+    remaining += [keys.CONFIRMATIONS.of("m30", "router"), keys.INSTANCE_HEALTH.of("m30"), keys.REPORTS.of("m30")]
     eventually(lambda: json.loads(servers["m1"].request("GET", f"/v1/kv/{keys.ROOT}?keys").body) == remaining)
 
 
 @pytest.mark.slow
 def test_volume_that_is_left_behind_cannot_start_empty_under_the_same_name(servers: dict[str, Any]) -> None:
     for volume, host in (("left", "w1"), ("moved", "w2")):
-        KvStore([servers["m1"]]).put(keys.volume_key(volume), {"host": host})
-        KvStore([servers["m1"]]).put(keys.volume_marker_key("w1", volume), True)
+        KvStore([servers["m1"]]).put(keys.VOLUMES.of(volume), {"host": host})
+        KvStore([servers["m1"]]).put(keys.VOLUME_MARKERS.of("w1", volume), True)
     remove.delete_host_keys("w1", [servers["m1"]])
     markers = servers["m1"].request("GET", f"/v1/kv/{keys.REPORTS}?keys").body
-    assert json.loads(markers or "[]") == [keys.volume_marker_key("w1", "left")]
+    assert json.loads(markers or "[]") == [keys.VOLUME_MARKERS.of("w1", "left")]
 
 
 @pytest.mark.slow

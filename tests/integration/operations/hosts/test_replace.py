@@ -28,7 +28,7 @@ def test_no_service_starts_on_an_empty_disk_before_its_restore(
         hosts.volume_dir("w1", "empty/lost+found").mkdir(parents=True)
         hosts.volume_dir("w1", "reattached/base").mkdir(parents=True)
         for name in volumes:
-            hosts.consul.put(keys.volume_key(name), {"host": "w1", "hold": None})
+            hosts.consul.put(keys.VOLUMES.of(name), {"host": "w1", "hold": None})
         monkeypatch.setattr("fabfile.operations.hosts.commands.membership.backed_up_volumes", lambda *_: volumes)
         hold = hosts_replace.hold_empty_volumes
         monkeypatch.setattr(hosts_replace, "hold_empty_volumes", lambda _, *args: hold(hosts.fleet, *args))

@@ -27,6 +27,7 @@ from tests.integration.agents.orchestrator.test_dependencies import report, star
 from tests.integration.agents.orchestrator.test_groups import MEMBERS, PROXY, SINGLE, revisions
 from tests.integration.agents.orchestrator.test_network import Primary
 from tests.support.consul.kv_entries import from_api
+from tests.support.kv_views import kv_view
 
 server, primary = test_network.server, test_network.primary
 APPLICATION = application_in(Published(services={spec.name: spec for spec in (PROXY, *MEMBERS)}), PROXY.app)
@@ -34,7 +35,7 @@ APPLICATION = application_in(Published(services={spec.name: spec for spec in (PR
 
 def read(primary: Primary, name: str) -> RestartState:
     entries, checks = (primary.consul.get(path)[1] for path in ("/v1/kv/?recurse", "/v1/health/state/any"))
-    return parse_restart_state(name, from_api(entries), checks)
+    return parse_restart_state(name, kv_view(from_api(entries)), checks)
 
 
 def restart(primary: Primary, *names: str) -> list[str]:
@@ -44,7 +45,7 @@ def restart(primary: Primary, *names: str) -> list[str]:
             report(primary)
 
     for name in names:
-        primary.put(keys.restart_request_key(name), RestartRequest(id="a"))
+        primary.put(keys.RESTART_REQUESTS.of(name), RestartRequest(id="a"))
     lines: list[str] = []
     follow_members(readings(), lines.append, count(step=10.0).__next__)
     return lines
@@ -83,9 +84,9 @@ def test_new_members_of_a_stopped_service_are_stopped() -> None:
 
 def test_rolling_maintenance_awaits_a_member_that_is_not_assigned_again_yet(primary: Primary) -> None:
     start(primary, PROXY, *MEMBERS)
-    primary.put(keys.drain_key("m1"), Drain())
+    primary.put(keys.DRAINS.of("m1"), Drain())
     primary.run()
-    primary.consul.transact([{"Verb": "delete", "Key": keys.drain_key("m1")}])
+    primary.consul.transact([{"Verb": "delete", "Key": keys.DRAINS.of("m1")}])
     assert list(healthy_revisions(read(primary, "db").health.services)) == ["db", "db-2", "db-3"]
 
 

@@ -19,15 +19,16 @@ from nexus_agents.protocol.rollouts import RestartRequest, RolloutFailure
 from tests.integration.agents.orchestrator import test_network
 from tests.integration.agents.orchestrator.test_network import FIRST, HOSTS, Primary, service
 from tests.support.consul.kv_entries import from_api
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_instance_report
 
 server, primary = test_network.server, test_network.primary
-KEY = keys.restart_request_key("web")
+KEY = keys.RESTART_REQUESTS.of("web")
 
 
 def read(primary: Primary) -> RestartState:
     entries = [entry for entry in from_api(primary.consul.get("/v1/kv/?recurse")[1]) if entry.key.startswith(KV_PREFIXES)]
-    return parse_restart_state("web", entries, primary.consul.get("/v1/health/state/any")[1])
+    return parse_restart_state("web", kv_view(entries), primary.consul.get("/v1/health/state/any")[1])
 
 
 def restart(primary: Primary, replicas: int, step: Callable[[], object]) -> list[str]:
@@ -61,7 +62,7 @@ def report_crashing_replacements(primary: Primary) -> None:
         )
         for name, spec in primary.assigned().items()
     }
-    primary.put(keys.report_key("m1"), WorkerReport(services=reports))
+    primary.put(keys.REPORTS.of("m1"), WorkerReport(services=reports))
     primary.run()
 
 
@@ -72,7 +73,7 @@ def test_each_instance_is_replaced_once_despite_failovers(primary: Primary) -> N
 
     assert sum("restarted" in line for line in restart(primary, 2, step)) == 3
     assert [spec.restart_id for spec in primary.assigned().values()] == ["a", "a"]
-    assert (primary.get(KEY), primary.get(keys.rollout_key("web")), read(primary).draining) == (None, None, False)
+    assert (primary.get(KEY), primary.get(keys.ROLLOUTS.of("web")), read(primary).draining) == (None, None, False)
 
 
 def test_a_long_drain_is_reported_once(primary: Primary) -> None:
@@ -121,7 +122,7 @@ def test_restart_is_in_place_where_two_copies_do_not_fit(primary: Primary, memor
 
 def test_requests_that_cannot_be_served_are_deleted(primary: Primary) -> None:
     for name, request in {"web": RestartRequest(id="a"), "removed": RestartRequest(id="a"), "api": "damaged"}.items():
-        primary.put(keys.restart_request_key(name), request)
+        primary.put(keys.RESTART_REQUESTS.of(name), request)
     primary.deploy(service("web", in_place=True), service("api"))
     assert not primary.consul.get(f"/v1/kv/{keys.RESTART_REQUESTS}?keys")[1]
     assert read(primary).in_place_reason

@@ -11,10 +11,11 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.session.consul_client.api import Consul
-from fabfile.session.consul_client.kv import Delete, KvConflictError, KvEntry, KvStore, Put, json_by_key
+from fabfile.session.consul_client.kv import Delete, KvConflictError, KvStore, Put
 from fabfile.session.ssh.consul_http import HttpResponse
 from nexus_agents.protocol.codec import ProtocolError
 from nexus_agents.protocol.leadership import PromotionRequest
+from nexus_agents.protocol.view import KvEntry, KvView
 from tests.support.consul.real_api import Api, real_consul
 
 MESSAGE = PromotionRequest(host="m1")
@@ -51,7 +52,7 @@ def test_missing_and_corrupt_values_are_distinguished(m1: Any) -> None:
     store = KvStore([m1])
     store.put("t/good", MESSAGE)
     Consul(m1).kv.put("t/empty", None)
-    assert [store.read(f"t/{name}", PromotionRequest) for name in ("good", "empty", "missing")] == [MESSAGE, None, None]
+    assert [store.read(f"t/{name}") for name in ("good", "empty", "missing")] == [MESSAGE, None, None]
     assert store.get("t/missing") == KvEntry("t/missing")
     assert store.get("t/missing").decode(PromotionRequest) is None
     with pytest.raises(ProtocolError):
@@ -65,7 +66,7 @@ def test_compare_and_set_keeps_a_changed_entry(m1: Any) -> None:
     first = store.get("t/a")
     assert [store.put("t/a", 2, index=index) for index in (0, first.index, first.index)] == [False, True, False]
     store.delete("t/a", index=first.index)
-    assert store.read("t/a", int) == 2
+    assert store.read("t/a") == 2
     store.delete("t/a", index=store.get("t/a").index)
     assert not store.get("t/a").exists
 
@@ -76,9 +77,9 @@ def test_transaction_applies_all_operations_or_none(m1: Any) -> None:
     store.transact([Put("t/a", 1, index=0), Put("t/b", 1)])
     with pytest.raises(KvConflictError, match="m1: Consul rejected /v1/txn: 409"):
         store.transact([Delete("t/b"), Put("t/a", 2, index=0)])
-    assert json_by_key(store.get_prefix("t/")) == {"t/a": 1, "t/b": 1}
+    assert json_values(store.get_prefix("t/")) == {"t/a": 1, "t/b": 1}
     store.transact([Delete("t/b"), Put("t/a", 2, index=store.get("t/a").index)])
-    assert json_by_key(store.get_prefix("t/")) == {"t/a": 2}
+    assert json_values(store.get_prefix("t/")) == {"t/a": 2}
     m2.http.request.assert_not_called()
 
 
@@ -91,7 +92,7 @@ def test_mapping_keeps_its_order(m1: Any) -> None:
 def test_key_name_cannot_change_the_request(m1: Any, key: str) -> None:
     store = KvStore([m1])
     store.transact([Put("t/a", 1), Put(key, 2)])
-    assert store.read(key, int) == 2
+    assert store.read(key) == 2
     store.delete(key)
     assert store.list_keys("t/") == ["t/a"]
 
@@ -118,7 +119,7 @@ def test_watch_blocks_on_the_last_index(m1: Any) -> None:
 def test_failed_server_is_not_tried_first_again(m1: Any) -> None:
     store = KvStore([m2 := responding(500, b"No cluster leader"), m1])
     store.put("t/a", 1)
-    assert (store.read("t/a", int), m2.http.request.call_count) == (1, 1)
+    assert (store.read("t/a"), m2.http.request.call_count) == (1, 1)
 
 
 @pytest.mark.parametrize(("status", "body"), [(404, b""), (200, b"[1]"), (200, b"<html>")])
@@ -127,3 +128,7 @@ def test_unacknowledged_write_is_an_error(status: int, body: bytes) -> None:
     for write in (lambda: store.put("t/a", 1), lambda: store.delete("t/a"), lambda: store.transact([Delete("t/a")])):
         with pytest.raises(HostError, match="m2: "):
             write()
+
+
+def json_values(values: KvView) -> dict[str, object]:
+    return {key: values.data(key) for key in values}

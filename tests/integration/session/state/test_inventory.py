@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.ancestry import Ancestry
 from fabfile.config.model.cluster import Cluster
-from fabfile.config.model.record import Ancestry
 from fabfile.deploy.data_risks import find_deploy_risks, refuse_outdated_hosts, refuse_undeployed_edits
 from fabfile.session.state.inventory import as_successor
 from fabfile.session.state.model import DeployedInventory, Endpoint

@@ -15,7 +15,6 @@ from typing import Any
 
 from fabfile.config.model.application import application_in, desired_application
 from fabfile.config.model.postgres import MEMBER_STATUS, find_databases
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.deploy.publish import ApplicationChange, publish_application
 from fabfile.health.postgres.model import MemberStatus, Role
@@ -28,6 +27,7 @@ from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.postgres.operations import plan_databases, prepare_volumes, retire_former_members
 from fabfile.storage.postgres.passwords import with_passwords
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.volumes import VolumePlacement
@@ -65,7 +65,7 @@ class Site:
             (root / "var/lib/nexus").mkdir(parents=True)
         self._managers = [self._remote("m1")]
         (store := KvStore(self._managers)).delete_prefix(keys.ROOT)
-        store.put(keys.volume_key("db-data"), VolumePlacement(host="w2"))
+        store.put(keys.VOLUMES.of("db-data"), VolumePlacement(host="w2"))
         self.set_workers(*WORKERS)
         for host, rows in (("w1", 0), ("w2", 1), ("w4", 0)):
             (self.volume(host) / "pgdata").mkdir(parents=True)

@@ -44,7 +44,7 @@ from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, connect, vo
 
 server, primary = test_network.server, test_network.primary
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")]
-KEY = keys.volume_key("data")
+KEY = keys.VOLUMES.of("data")
 FREE = {"host": "w1", "hold": None}
 
 
@@ -228,7 +228,7 @@ def test_promotion_marks_the_release_command_that_the_copy_lacks(
     volumes = replace(cluster.context().standby_volumes("default"), survey=VolumeSurvey(specs=(web,)))
     record = volumes.change(StandbyRecord(), StandbyRecord(active="w1", standby="w2", volumes=("data",)))
     cluster.primary.put(
-        keys.release_key("web"), ReleaseRecord(revision="r", state=ReleaseState.DONE, at=1000, ended_at=1100)
+        keys.RELEASES.of("web"), ReleaseRecord(revision="r", state=ReleaseState.DONE, at=1000, ended_at=1100)
     )
     copy = ImageState(record=record, copy=Snapshot(sequence=1, token="0" * 16, at=copied_at))
     images = {"w1": HostImage(), "w2": HostImage(exists=True, state=copy, copied=frozenset({"data"}))}

@@ -41,7 +41,7 @@ DUMP_SERVICES = "services: {db: {image: x, volumes: ['data:/data'], backup: [dum
 def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeHosts]:
     with volume_hosts(tmp_path) as hosts:
         unusual_files.create_files(hosts.volume_dir("w1", "data"), size=100_000)
-        hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None})
+        hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": None})
         (tmp_path / "hosts.yml").write_text("cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\n")
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
@@ -57,7 +57,7 @@ def test_list_exits_nonzero_for_held_volume(hosts: VolumeHosts, run_cli: RunCli)
     code, out, _ = run_cli("volume.list", "--json")
     (volume,) = json.loads(out)
     assert (code, volume["name"], volume["host"], volume["services"], volume["state"]) == (0, "data", "w1", ["db"], "in use")
-    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
     code, out, _ = run_cli("volume.list")
     assert code == 1
     assert "volume.move data w2" in out
@@ -98,7 +98,7 @@ def test_move_that_clears_hold_waits_for_service(
 ) -> None:
     """A move to the volume's current host succeeds only once the service is running again."""
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})
-    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
     monkeypatch.setattr("fabfile.storage.volumes.commands.wait_until_converged", lambda *_, **__: False)
     code, _, err = run_cli("volume.move", "data", "w1", "--yes")
     assert (code, "cleaned up" in err, "db did not become ready" in err) == (1, True, True)
@@ -108,13 +108,13 @@ def test_volumes_of_one_service_move_together(hosts: VolumeHosts, run_cli: RunCl
     """If the command is interrupted between two volumes, running it again moves the other one."""
     mounts = [{"source": name, "target": f"/{name}"} for name in ("data", "wal")]
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": {**DB, "volumes": mounts}}})
-    hosts.consul.put(keys.volume_key("wal"), {"host": "w1", "hold": None})
+    hosts.consul.put(keys.VOLUMES.of("wal"), {"host": "w1", "hold": None})
     hosts.volume_dir("w1", "wal").mkdir()
     hosts.volume_dir("w1", "wal/file").write_text("log")
     assert run_cli("volume.move", "data", "w2", "--yes")[0] == 0
     assert hosts.names("w2") == ["data", "wal"]
     hosts.volume_dir("w1", "data").mkdir()
-    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": None})
     code, _, err = run_cli("volume.move", "data", "w1", "--yes")
     assert code == 0, err
     assert hosts.placement("wal") == hosts.placement("data") == {"host": "w1", "hold": None}
@@ -179,7 +179,7 @@ def test_move_adopts_existing_data_after_confirmation(hosts: VolumeHosts, run_cl
     """The placement is corrupt or names a renamed host. `volume.list` and `volume.move` must still work."""
     before = tree(hosts.volume_dir("w1", "data"))
     for entry, message in ((5, "is unknown"), ({"host": "old", "hold": None}, "is old, which is not in hosts.yml")):
-        hosts.consul.put(keys.volume_key("data"), entry)
+        hosts.consul.put(keys.VOLUMES.of("data"), entry)
         assert run_cli("volume.list")[0] == 1
         code, _, err = run_cli("volume.move", "data", "w1")
         assert (code, f"the host of data {message}; w1 has a copy (" in err) == (1, True)

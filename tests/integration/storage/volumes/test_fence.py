@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.session.consul_client.kv import json_by_key
 from fabfile.storage.volumes.fence import FenceState, evaluate_fence
 from fabfile.storage.volumes.model import Placement
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import VolumeMount
 from tests.integration.agents.orchestrator.test_network import JOB, Primary, primary, server, service
 from tests.support.consul.kv_entries import from_api
+from tests.support.kv_views import kv_view
 
 __all__ = ["primary", "server"]
 
@@ -21,13 +21,13 @@ FENCED = Placement("data", "w2", hold="restore", fenced=("w2",))
 
 
 def place(cluster: Primary, placement: Placement) -> None:
-    cluster.put(keys.volume_key("data"), placement.value())
+    cluster.put(keys.VOLUMES.of("data"), placement.value())
     cluster.run()
 
 
 def observe(cluster: Primary, down: str = "", previous: FenceState | None = None) -> FenceState:
-    values = json_by_key(from_api(cluster.consul.get("/v1/kv/?recurse")[1]))
-    return evaluate_fence(values, {"m1", "w2", "lb"} - {down}, FENCED, previous or FenceState())
+    values = kv_view(from_api(cluster.consul.get("/v1/kv/?recurse")[1]))
+    return evaluate_fence(kv_view(values), {"m1", "w2", "lb"} - {down}, FENCED, previous or FenceState())
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ def test_the_fence_needs_the_confirmation_of_every_other_live_host(cluster: Prim
 
 
 def test_a_report_of_an_earlier_epoch_does_not_retain_the_endpoint(cluster: Primary) -> None:
-    cluster.put(keys.report_key("w2"), {**cluster.get(keys.report_key("w2")), "epoch": cluster.lock.epoch})
+    cluster.put(keys.REPORTS.of("w2"), {**cluster.get(keys.REPORTS.of("w2")), "epoch": cluster.lock.epoch})
     cluster.fail_over()
     place(cluster, FENCED)
     assert cluster.endpoints("db") == []
@@ -82,7 +82,7 @@ def test_other_services_of_a_fenced_host_still_drain(cluster: Primary) -> None:
 def test_a_job_run_on_the_dead_host_does_not_delay_the_fence(cluster: Primary, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nexus_agents.orchestrator.cluster_view.DEAD_AFTER", 0)
     cluster.deploy(DB, replace(JOB, volumes=DB.volumes))
-    cluster.put(keys.job_run_request_key("job"), True)
+    cluster.put(keys.JOB_RUN_REQUESTS.of("job"), True)
     cluster.run()
     cluster.report("w2")
     cluster.consul.put("/v1/catalog/deregister", {"Node": "w2"})

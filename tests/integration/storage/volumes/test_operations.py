@@ -46,7 +46,7 @@ def hosts(tmp_path: Path) -> Iterator[VolumeHosts]:
     """Yield two hosts. The volume `data` is placed on w1 and contains unusual files."""
     with volume_hosts(tmp_path) as hosts:
         unusual_files.create_files(hosts.volume_dir("w1", "data"))
-        hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None})
+        hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": None})
         yield hosts
 
 
@@ -140,9 +140,9 @@ def test_lost_connection_during_move_changes_nothing(hosts: VolumeHosts, lost: s
 
 
 def test_move_to_own_host_cancels_a_pending_restore(hosts: VolumeHosts) -> None:
-    hosts.consul.put(keys.pending_restore_key("data"), {})
+    hosts.consul.put(keys.PENDING_RESTORES.of("data"), {})
     move(hosts, "w1")
-    assert keys.pending_restore_key("data") not in hosts.consul.entries
+    assert keys.PENDING_RESTORES.of("data") not in hosts.consul.entries
 
 
 def partial_copy(hosts: VolumeHosts) -> str:
@@ -169,7 +169,7 @@ def test_killed_move_can_be_completed_or_reverted(
     """For each state that `kill -9` can leave, a move to either host ends with intact data."""
     before, placed_on = tree(hosts.volume_dir("w1", "data")), interrupted_state(hosts)
     hold = {"reason": "volume.move data w2", "since": 1.5} if placed_on == "w1" else None
-    hosts.consul.put(keys.volume_key("data"), {"host": placed_on, "hold": hold})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": placed_on, "hold": hold})
     move(hosts, target_host)
     assert hosts.placement("data") == {"host": target_host, "hold": None}
     assert tree(hosts.volume_dir(target_host, "data")) == before
@@ -263,11 +263,11 @@ def test_removed_volume_can_be_restored_on_another_host(hosts: VolumeHosts) -> N
 
 def test_remove_deletes_volume_markers(hosts: VolumeHosts) -> None:
     """The volume can then start empty on any worker. Removing a copy deletes only that host's marker."""
-    unrelated = {keys.volume_marker_key("w1", "data2"), keys.report_key("w1")}
-    for key in {*unrelated, keys.volume_marker_key("w1", "data"), keys.volume_marker_key("w2", "data")}:
+    unrelated = {keys.VOLUME_MARKERS.of("w1", "data2"), keys.REPORTS.of("w1")}
+    for key in {*unrelated, keys.VOLUME_MARKERS.of("w1", "data"), keys.VOLUME_MARKERS.of("w2", "data")}:
         hosts.consul.put(key, True)
     hosts.volume_dir("w2", "data").mkdir(parents=True)
-    for host, expected in (("w2", {*unrelated, keys.volume_marker_key("w1", "data")}), ("", unrelated)):
+    for host, expected in (("w2", {*unrelated, keys.VOLUME_MARKERS.of("w1", "data")}), ("", unrelated)):
         context = hosts.context("data")
         volumes_operations.remove_volume(context, *plan_removal(context.survey, "data", host))
         assert {key for key in hosts.consul.entries if key.startswith(keys.REPORTS)} == expected
@@ -277,7 +277,7 @@ def test_remove_deletes_volume_markers(hosts: VolumeHosts) -> None:
 def test_volume_of_dead_host_can_be_restored_elsewhere(hosts: VolumeHosts) -> None:
     """Here the host is in neither the inventory nor the cluster."""
     before, saved = tree(hosts.volume_dir("w1", "data")), backup(hosts)
-    hosts.consul.put(keys.volume_key("data"), {"host": "w9", "hold": None})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w9", "hold": None})
     hosts.volume_dir("w1", "data").rename(hosts.root / "elsewhere")
     restore(hosts, saved, "w2")
     assert tree(hosts.volume_dir("w2", "data")) == before
@@ -295,7 +295,7 @@ def test_remove_refuses_volume_of_assigned_service(hosts: VolumeHosts) -> None:
 def test_move_refuses_concurrently_changed_placement(hosts: VolumeHosts) -> None:
     """Another operator changed it between the survey and the lock."""
     context = hosts.context("data")
-    hosts.consul.put(keys.volume_key("data"), {"host": "w2", "hold": None})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w2", "hold": None})
     with refused(Refusal.CONCURRENT_CHANGE):
         volumes_operations.move_volume(context, context.survey.placements["data"], "w2")
     assert hosts.placement("data") == {"host": "w2", "hold": None}
@@ -339,7 +339,7 @@ def test_cleanup_leaves_the_incoming_copy_of_another_application(hosts: VolumeHo
 def test_adopt_changes_placement_without_copying(hosts: VolumeHosts) -> None:
     """The host was renamed. A copy on another host is set aside, unless it is in use."""
     before = tree(hosts.volume_dir("w1", "data"))
-    hosts.consul.put(keys.volume_key("data"), {"host": "old", "hold": None})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": "old", "hold": None})
     unusual_files.create_files(hosts.volume_dir("w2", "data"), size=10)
     context = hosts.context("data")
     placement = context.survey.placements["data"]
@@ -354,7 +354,7 @@ def test_adopt_changes_placement_without_copying(hosts: VolumeHosts) -> None:
 
 
 def test_remove_deletes_placement_on_removed_host(hosts: VolumeHosts) -> None:
-    hosts.consul.put(keys.volume_key("gone"), {"host": "old", "hold": None})
+    hosts.consul.put(keys.VOLUMES.of("gone"), {"host": "old", "hold": None})
     context = hosts.context("gone")
     volumes_operations.remove_volume(context, *plan_removal(context.survey, "gone", ""))
     assert hosts.placement("gone") is None

@@ -72,7 +72,7 @@ def test_interrupted_rename_is_resumed(hosts: VolumeHosts, api: Api, run_cli: Ru
         assert stored(api) == to_data(deployed("data"))
     elif step != "_switch":
         assert run_cli("volume.remove", "notes", "--yes")[0] == run_cli("volume.move", "data", "w1", "--yes")[0] == 1
-        assert all(stored(api)[keys.volume_key(name)]["hold"] for name in ("data", "notes"))
+        assert all(stored(api)[keys.VOLUMES.of(name)]["hold"] for name in ("data", "notes"))
     for _ in range(2):
         assert run_cli(*RENAME)[0] == 0
         assert stored(api) == to_data(deployed("notes"))

@@ -79,7 +79,7 @@ def test_copy_of_a_former_member_can_be_removed_but_not_restored(hosts: VolumeHo
 
 def test_releasing_a_hold_keeps_all_copies(hosts: VolumeHosts, run_cli: RunCli) -> None:
     replicate(hosts)
-    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"reason": "volume.restore data"}})
+    hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": {"reason": "volume.restore data"}})
     assert run_cli("volume.move", "data", "w1")[0] == 0
     assert (hosts.placement("data")["hold"], hosts.names("w2")) == (None, ["data"])
 
@@ -104,7 +104,7 @@ def test_restore_tolerates_moved_backups_but_not_changed_members(hosts: VolumeHo
     plan = prepare_restore(context, "data", SnapshotKind.FILES)
 
     def content() -> Iterator[bytes]:
-        hosts.consul.put(keys.volume_key("data"), {"host": "w2", "hold": None})
+        hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w2", "hold": None})
         yield Path(file).read_bytes()
 
     restore_volume(context, plan, content())

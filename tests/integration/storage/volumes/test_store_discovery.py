@@ -27,7 +27,7 @@ def test_only_single_copy_on_eligible_worker_is_recorded(tmp_path: Path) -> None
     with volume_hosts(tmp_path) as hosts:
         for host, name in (("w2", "left"), ("w1", "twice"), ("w2", "twice"), ("w2", "barred"), ("w2", "known")):
             hosts.volume_dir(host, name).mkdir(parents=True)
-        hosts.consul.put(keys.volume_key("known"), {"host": "w1", "hold": None})
+        hosts.consul.put(keys.VOLUMES.of("known"), {"host": "w1", "hold": None})
         store, workers = hosts.context().placements, [hosts.fleet["w1"], hosts.fleet["w2"]]
         services = parse_services(SERVICES, tmp_path / "services.yml")
         for in_use, name in (("twice", "barred"), ("barred", "twice")):

@@ -27,12 +27,12 @@ from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitRea
 from nexus_agents.protocol.responses import RecentResponses, ResponseCount
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from nexus_agents.protocol.standby import StandbyRecord
-from tests.support.kv_snapshots import kv_snapshot
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.samples.database_health import HOSTS, database_cluster_state
 
 DAY = 86400
-ASSIGNED = {keys.assignment_key(host): Assignment(epoch=1, services={"web": make_spec()}) for host in ("w1", "w2")}
+ASSIGNED = {keys.ASSIGNMENTS.of(host): Assignment(epoch=1, services={"web": make_spec()}) for host in ("w1", "w2")}
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ ASSIGNED = {keys.assignment_key(host): Assignment(epoch=1, services={"web": make
         (ASSIGNED, 1, []),
         (ASSIGNED, 0, ["service web is down: 0 of 2 instances are healthy"]),
         ({}, 0, ["service web is down: 0 of 1 instances are healthy"]),
-        ({keys.drain_key("w1"): Drain()}, 0, []),
+        ({keys.DRAINS.of("w1"): Drain()}, 0, []),
     ],
 )
 def test_replicas_all_service_is_down_without_live_workers(
@@ -50,7 +50,7 @@ def test_replicas_all_service_is_down_without_live_workers(
     desired = DesiredServices(services={"web": make_spec(replicas=Replicas(all=True))})
     report = WorkerReport(services={"web": InstanceReport(state=InstanceState.RUNNING, passing=True)})
     cluster = AlertInputs(
-        kv_snapshot({keys.DESIRED_SERVICES: desired, keys.report_key("w1"): report, **values}),
+        kv_view({keys.DESIRED_SERVICES: desired, keys.REPORTS.of("w1"): report, **values}),
         alive={"w1": bool(passing), "w2": False},
     )
     assert [condition.text for condition in service_conditions(cluster, {"service_short": 60}, ["web"])] == expected
@@ -91,7 +91,7 @@ def test_unmaintained_dns_records_raise_one_condition(
         keys.DESIRED_HOSTS: DesiredHosts(range="10.77.0.0/16", hosts={"lb1": balancer}),
         keys.DNS_STATUS: DnsStatus(host="m1", epoch=epoch, at=1, domains=domains),
     }
-    cluster = AlertInputs(kv_snapshot(values), primary=PrimaryLock(host="m1", epoch=3))
+    cluster = AlertInputs(kv_view(values), primary=PrimaryLock(host="m1", epoch=3))
     assert [condition.id for condition in dns_conditions(cluster, {"dns": 60})] == expected
 
 
@@ -101,22 +101,22 @@ def test_unmaintained_dns_records_raise_one_condition(
 )
 def test_job_alert_names_the_last_conclusive_run(newest: JobResult, text: str) -> None:
     state = JobState(history=(PastRun(due=2, result=newest), PastRun(due=1, result=JobResult.LOST)))
-    cluster = AlertInputs(kv_snapshot({keys.job_key("report"): state}))
+    cluster = AlertInputs(kv_view({keys.JOBS.of("report"): state}))
     assert [condition.text for condition in service_conditions(cluster, {"job": 0}, [])] == [text]
 
 
 @pytest.mark.parametrize(("host", "failures", "is_down"), [("w1", 0, False), ("w1", 3, True), ("unassigned", 0, True)])
 def test_stop_for_a_backup_is_not_an_outage(host: str, failures: int, is_down: bool) -> None:
     report = WorkerReport(services={"web": InstanceReport(revision="r1", wait_reason=WaitReason.BACKUP, failures=failures)})
-    values = {keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}), keys.report_key(host): report}
-    cluster = AlertInputs(kv_snapshot({**ASSIGNED, **values}), alive={"w1": True, host: True})
+    values = {keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}), keys.REPORTS.of(host): report}
+    cluster = AlertInputs(kv_view({**ASSIGNED, **values}), alive={"w1": True, host: True})
     assert any(service_conditions(cluster, {"service_short": 60}, ["web"])) == is_down
 
 
 @pytest.mark.parametrize("app", ["default", "shop"])
 def test_notification_names_the_application_of_a_service(app: str) -> None:
     desired = DesiredServices(services={"shop_web": make_spec("shop_web", app=app)})
-    cluster = AlertInputs(kv_snapshot({keys.DESIRED_SERVICES: desired}))
+    cluster = AlertInputs(kv_view({keys.DESIRED_SERVICES: desired}))
     [condition] = service_conditions(cluster, {"service_short": 60}, [])
     message = format_message("prod", DueIncidents([Incident(condition=condition, since=0)], [], []), "m1", 0)
     assert (message.apps, "Application: " in message.text) == ((app,), app == "shop")
@@ -162,7 +162,7 @@ def test_server_errors_count_only_at_live_load_balancers(is_alive: bool, expecte
         keys.DESIRED_HOSTS: DesiredHosts(range="10.77.0.0/16", hosts=hosts),
         keys.RESPONSES + "lb1": RecentResponses(services={"web": ResponseCount(30, 20)}),
     }
-    cluster = AlertInputs(kv_snapshot(values), alive={"lb1": is_alive})
+    cluster = AlertInputs(kv_view(values), alive={"lb1": is_alive})
     assert [condition.id for condition in response_conditions(cluster, {"server_errors": 0})] == expected
 
 
@@ -175,8 +175,8 @@ def test_ready_database_that_fails_new_clients_raises_an_alert() -> None:
 @pytest.mark.parametrize(("obstacle", "action"), [("", "keep running"), ("it is drained", "stay down until w1 returns")])
 def test_standby_alert_says_whether_the_services_run(obstacle: str, action: str) -> None:
     values = {
-        keys.standby_key("shop"): StandbyRecord(generation=1, active="w1", standby="w2", volumes=("shop_media",)),
-        keys.failover_key("shop"): FailoverState(generation=1, obstacle=obstacle),
+        keys.STANDBY_RECORDS.of("shop"): StandbyRecord(generation=1, active="w1", standby="w2", volumes=("shop_media",)),
+        keys.FAILOVERS.of("shop"): FailoverState(generation=1, obstacle=obstacle),
     }
-    [condition] = standby_conditions(AlertInputs(kv_snapshot(values)), {"standby": 300}, 0)
+    [condition] = standby_conditions(AlertInputs(kv_view(values)), {"standby": 300}, 0)
     assert action in condition.action

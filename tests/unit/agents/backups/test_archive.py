@@ -18,7 +18,7 @@ from nexus_agents.backups.scheduler import ArchiveScheduler
 from nexus_agents.backups.server import Quota, Upload
 from nexus_agents.backups.source import Source
 from nexus_agents.backups.wal import after_upload, skippable_batch
-from nexus_agents.common.consul import KvSnapshot
+from nexus_agents.common.consul import parse_view
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.archive import (
     IDLE_WAL_INTERVAL,
@@ -248,8 +248,8 @@ def continuous_values(waited: float, report: ArchiveReport) -> dict[str, Any]:
     policy = replace(policies.volumes["data"], continuous=DAY, destinations=("nearby",))
     return values | {
         keys.BACKUP_POLICIES: replace(policies, volumes={"data": policy}),
-        keys.repository_status_key(name, "nearby"): RepositoryStatus(checked_at=START, shipped_at=START - waited),
-        keys.archive_report_key("w1", "data", "nearby"): report,
+        keys.REPOSITORY_STATUS.of(name, "nearby"): RepositoryStatus(checked_at=START, shipped_at=START - waited),
+        keys.ARCHIVE_REPORTS.of("w1", "data", "nearby"): report,
     }
 
 
@@ -271,7 +271,7 @@ def test_only_a_lasting_failure_is_a_problem(waited: float, report: ArchiveRepor
 def test_idle_archive_is_as_recent_as_its_last_check(archive: Archive, checked: float, is_problem: bool) -> None:
     point = replace(summarize(archive.snapshots).ranges[0].base, at=START - 3000)
     status = RepositoryStatus(checked_at=START, newest=point, shipped_at=point.at, idle_until=START - checked)
-    values = continuous_values(0, ArchiveReport()) | {keys.repository_status_key(archive_name("data"), "nearby"): status}
+    values = continuous_values(0, ArchiveReport()) | {keys.REPOSITORY_STATUS.of(archive_name("data"), "nearby"): status}
     health = backup_health(values, START).volumes["data"]
     assert (health.has_problem, health.repositories[-1].newest) == (is_problem, replace(point, at=START - checked))
 
@@ -290,7 +290,7 @@ SHIPPED = ArchiveReport(at=START - 10, shipped_until=START - 10, next_segment=SE
     ],
 )
 def test_lost_recovery_points_are_a_problem_at_once(report: ArchiveReport, lost: str, is_reported: bool) -> None:
-    values = continuous_values(10, report) | {keys.lost_segment_key("w1", "data", "nearby"): LostSegment(name=lost)}
+    values = continuous_values(10, report) | {keys.LOST_SEGMENTS.of("w1", "data", "nearby"): LostSegment(name=lost)}
     failure = backup_health(values, START).volumes["data"].repositories[-1].failure
     assert (failure and failure.reason) == (FailureReason.GAP if is_reported else None)
 
@@ -303,7 +303,7 @@ def test_gap_that_has_ended_is_a_note_for_a_day() -> None:
 
 def test_scheduler_notices_a_backlog_and_a_deleted_segment(tmp_path: Path) -> None:
     scheduler = ArchiveScheduler("w1", lambda volume: Source(volume, tmp_path, tmp_path, tmp_path / "none"))
-    values, directory = KvSnapshot(kv_entries(continuous_values(10, SHIPPED))), tmp_path / "data/pgdata/pg_wal"
+    values, directory = parse_view(kv_entries(continuous_values(10, SHIPPED))), tmp_path / "data/pgdata/pg_wal"
     directory.mkdir(parents=True)
     (directory / "00000002.history").touch()
 
@@ -337,7 +337,7 @@ def test_dump_that_does_not_load_is_only_a_risk_once_the_archive_is_proven() -> 
     values = unloadable_dump_values(START)
     drill = backup_health(values, START).volumes["data"].drill
     assert (drill.is_problem, drill.dump_failure) == (False, LOAD_FAILED)
-    del values[keys.drill_record_key(archive_name("data"))]
+    del values[keys.DRILL_RECORDS.of(archive_name("data"))]
     assert backup_health(values, START).volumes["data"].drill.is_problem
 
 

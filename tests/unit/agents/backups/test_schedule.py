@@ -13,7 +13,7 @@ from nexus_agents.backups.runs import run_lock
 from nexus_agents.backups.schedule import after_interruption, due_destinations
 from nexus_agents.backups.scheduler import READY_TIMEOUT, Scheduler
 from nexus_agents.backups.source import Source
-from nexus_agents.common.consul import KvSnapshot, set_operation
+from nexus_agents.common.consul import parse_view, set_operation
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.backups import (
@@ -30,6 +30,7 @@ from nexus_agents.protocol.backups import (
 )
 from nexus_agents.protocol.codec import encode, to_data
 from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.view import KvView
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from tests.support.messages import make_spec
 
@@ -71,13 +72,13 @@ def test_killed_run_fails_only_its_unfinished_destinations() -> None:
     assert (report.results["near"], report.running_since) == (finished, None)
 
 
-def snapshot_of(values: dict[str, object]) -> KvSnapshot:
-    return KvSnapshot({**set_operation(key, to_data(value)), "ModifyIndex": 1} for key, value in values.items())
+def snapshot_of(values: dict[str, object]) -> KvView:
+    return parse_view({**set_operation(key, to_data(value)), "ModifyIndex": 1} for key, value in values.items())
 
 
-def with_volumes(**placements: VolumePlacement) -> KvSnapshot:
+def with_volumes(**placements: VolumePlacement) -> KvView:
     policies = BackupPolicies(volumes=dict.fromkeys(placements, POLICY))
-    return snapshot_of({keys.BACKUP_POLICIES: policies, **{keys.volume_key(v): p for v, p in placements.items()}})
+    return snapshot_of({keys.BACKUP_POLICIES: policies, **{keys.VOLUMES.of(v): p for v, p in placements.items()}})
 
 
 @pytest.fixture
@@ -112,15 +113,15 @@ def test_drill_starts_until_it_has_a_result(scheduler: Scheduler, answered: str,
         id="current", at=1, deadline=DAY, spec=make_spec("db"), destination="far", snapshot=SNAPSHOT
     )
     result = DrillResult(id=answered, host="w1", at=1)
-    values = snapshot_of({keys.drill_assignment_key("w1", "a"): assignment, keys.drill_report_key("w1", "a"): result})
+    values = snapshot_of({keys.DRILL_ASSIGNMENTS.of("w1", "a"): assignment, keys.DRILL_REPORTS.of("w1", "a"): result})
     assert scheduler.runs_to_start(values, 0, 2) == runs
 
 
 def test_member_continues_the_schedule_of_another(scheduler: Scheduler) -> None:
     status = RepositoryStatus(newest=SnapshotInfo(id="1", at=DAY, host="w2"))
     policies = BackupPolicies(volumes={"a": replace(POLICY, dump_only=True)})
-    statuses = {keys.repository_status_key("a", name): status for name in POLICY.destinations}
-    values = snapshot_of({keys.BACKUP_POLICIES: policies, keys.volume_key("a"): HERE, **statuses})
+    statuses = {keys.REPOSITORY_STATUS.of("a", name): status for name in POLICY.destinations}
+    values = snapshot_of({keys.BACKUP_POLICIES: policies, keys.VOLUMES.of("a"): HERE, **statuses})
     runs = [scheduler.runs_to_start(values, now, DAY + now) for now in (0, 5, POLICY.every, POLICY.every + 5)]
     assert runs == [[], [], [], [("run", "a")]]
 
@@ -131,9 +132,9 @@ def test_restore_makes_a_backup_due(scheduler: Scheduler, backed_up: str, runs: 
     report = BackupReport(results=dict.fromkeys(POLICY.destinations, replace(GOOD, restore_id=backed_up)))
     values = {
         keys.BACKUP_POLICIES: BackupPolicies(volumes={"a": replace(POLICY, dump_only=dump_only)}),
-        keys.volume_key("a"): replace(HERE, restore_id="second"),
-        keys.backup_report_key("w1", "a"): report,
-        keys.repository_status_key("a", "far"): RepositoryStatus(newest=SnapshotInfo(id="b", at=DAY + 1, host="w2")),
+        keys.VOLUMES.of("a"): replace(HERE, restore_id="second"),
+        keys.BACKUP_REPORTS.of("w1", "a"): report,
+        keys.REPOSITORY_STATUS.of("a", "far"): RepositoryStatus(newest=SnapshotInfo(id="b", at=DAY + 1, host="w2")),
     }
     scheduler.runs_to_start(snapshot_of(values), 0, DAY + 2)
     assert scheduler.runs_to_start(snapshot_of(values), READY_TIMEOUT, DAY + 2) == runs

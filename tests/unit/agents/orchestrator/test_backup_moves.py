@@ -8,7 +8,7 @@ import pytest
 
 from nexus_agents.orchestrator.placement.model import Instance, ObservedState, VolumePlacement
 from nexus_agents.orchestrator.volume_store import next_backup_move
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import naming
 from nexus_agents.protocol.delivery import is_eligible
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import DesiredServices
@@ -18,7 +18,7 @@ PUBLISHED = DesiredServices(services=database_specs("w1", "w2", "w3"))
 
 
 def observe(placement: VolumePlacement | None, *ready: str) -> ObservedState:
-    names = {f"w{number}": keys.instance_name(f"db-{number}", 1) for number in (1, 2, 3)}
+    names = {f"w{number}": naming.instance_name(f"db-{number}", 1) for number in (1, 2, 3)}
     return ObservedState(
         workers={},
         assignments={host: {name: "r1"} for host, name in names.items()},

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nexus_agents.common.consul import ConsulError
+from nexus_agents.common.consul import ConsulError, kv_path
 from nexus_agents.common.runtime import now
 from nexus_agents.orchestrator import cluster_view
 from nexus_agents.orchestrator.agent import Orchestrator
@@ -28,7 +28,6 @@ from nexus_agents.orchestrator.assignments import (
 )
 from nexus_agents.orchestrator.autoscaler import Autoscaler, measured_cpus
 from nexus_agents.orchestrator.cluster_view import (
-    _WATCHES,
     DEAD_AFTER,
     FLAP_COOLDOWN,
     FLAP_THRESHOLD,
@@ -43,7 +42,7 @@ from nexus_agents.orchestrator.election.standby import Standby
 from nexus_agents.orchestrator.mesh_probes import MeshProbes
 from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, Worker, desired_services
 from nexus_agents.orchestrator.primary import PrimaryLoop
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import keys, naming
 from nexus_agents.protocol.assignments import Assignment, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.codec import MAX_TEXT, encode, from_data, to_data
 from nexus_agents.protocol.hosts import Drain, HostRequestStatus, RemainingReason
@@ -51,6 +50,7 @@ from nexus_agents.protocol.leadership import Event, EventKind
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, ReleaseReport, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_instance_report, make_spec
 
 CONSUL_MAX_OPERATIONS = 64  # per transaction: Consul's maxTxnOps
@@ -70,7 +70,7 @@ def alive(name: str, status: str = "passing") -> dict[str, Any]:
 
 
 def check(host: str, service: str, status: str = "passing", kind: str = "service") -> dict[str, Any]:
-    service_id = keys.instance_id(service)
+    service_id = naming.instance_id(service)
     return {"Node": host, "CheckID": f"{kind}:{service_id}", "ServiceID": service_id, "Status": status}
 
 
@@ -213,15 +213,43 @@ def test_instance_that_is_not_running_does_not_pass(state: str) -> None:
 # The view
 
 
+WATCHED_PATHS = {
+    "lock": kv_path(keys.PRIMARY_LOCK),
+    "promotion": kv_path(keys.PROMOTION),
+    "heartbeat": kv_path(keys.HEARTBEAT),
+    "applications": kv_path(keys.APPLICATIONS),
+    "desired": kv_path(keys.DESIRED),
+    "volumes": kv_path(keys.VOLUMES),
+    "standby": kv_path(keys.STANDBY),
+    "releases": kv_path(keys.RELEASES),
+    "restarts": kv_path(keys.RESTART_REQUESTS),
+    "rollouts": kv_path(keys.ROLLOUTS),
+    "jobs": kv_path(keys.JOBS),
+    "hosts": kv_path(keys.HOST_REQUESTS),
+    "reports": kv_path(keys.REPORTS),
+    "inventory": kv_path(keys.DESIRED_HOSTS),
+    "confirmations": kv_path(keys.CONFIRMATIONS),
+    "health": "/v1/health/state/any",
+}
+
+
+def started_watches() -> dict[str, tuple[str, bool]]:
+    """Return the path of each watch that a view starts, and whether it accepts stale reads, by name."""
+    with patch.object(cluster_view, "Watch") as watch:
+        ClusterView(Mock())
+    names = {path: name for name, path in WATCHED_PATHS.items()}
+    return {names[call.args[1]]: (call.args[1], call.args[3]) for call in watch.call_args_list}
+
+
 def make_view(**values: Any) -> ClusterView:
     """Return a view whose watches have delivered these values, in Consul's format. No watch thread runs."""
     with patch.object(cluster_view, "Watch") as watch:
         view = ClusterView(Mock(get=Mock(side_effect=ConsulError("not called"))))
-    assert watch.call_count == watch.return_value.start.call_count == len(_WATCHES)
+    assert watch.call_count == watch.return_value.start.call_count == len(WATCHED_PATHS)
     for call in watch.call_args_list:
         _, path, on_change, _ = call.args
         for name in values:
-            if _WATCHES[name][0] == path:
+            if WATCHED_PATHS[name] == path:
                 on_change(values[name])
     return view
 
@@ -229,8 +257,8 @@ def make_view(**values: Any) -> ClusterView:
 def test_view_is_ready_when_every_watch_has_responded() -> None:
     """A missing key counts as a response. The primary does not plan before the view is ready."""
     assert not make_view().is_ready()
-    assert not make_view(**dict.fromkeys(list(_WATCHES)[1:])).is_ready()
-    full = make_view(**dict.fromkeys(_WATCHES))
+    assert not make_view(**dict.fromkeys(list(WATCHED_PATHS)[1:])).is_ready()
+    full = make_view(**dict.fromkeys(WATCHED_PATHS))
     assert full.is_ready()
     assert (full.desired_state()[0], full.reports(), full.promotion_request()) == (None, {}, None)
     assert (full.desired_hosts(), full.health()) == (None, [])
@@ -239,7 +267,7 @@ def test_view_is_ready_when_every_watch_has_responded() -> None:
 def test_volume_markers_are_not_read_as_worker_reports() -> None:
     """Markers share the report's prefix, and must not hide its releases or job support."""
     worker_report = WorkerReport(epoch=1, releases={"web": ReleaseReport(run_id="1", state=ReleaseState.DONE)})
-    entries = [entry(keys.report_key("w1"), worker_report), entry(keys.volume_marker_key("w1", "data"), True)]
+    entries = [entry(keys.REPORTS.of("w1"), worker_report), entry(keys.VOLUME_MARKERS.of("w1", "data"), True)]
     view = make_view(reports=entries)
     assert (view.reports(), view.release_reports(), view.reporting_hosts()) == (
         {"w1": {}},
@@ -278,8 +306,8 @@ def test_new_watch_value_sets_the_changed_event() -> None:
         ({}, False),
         ({"lock": None}, True),
         ({"lock": []}, True),
-        ({"lock": [entry("k", {})]}, True),
-        ({"lock": [{**entry("k", {}), "Session": "s-1"}]}, False),
+        ({"lock": [entry(keys.PRIMARY_LOCK, {})]}, True),
+        ({"lock": [{**entry(keys.PRIMARY_LOCK, {}), "Session": "s-1"}]}, False),
     ],
 )
 def test_lock_is_free_when_its_key_is_missing_or_has_no_session(values: dict[str, Any], free: bool) -> None:
@@ -308,7 +336,7 @@ def test_promotion_request_is_parsed_or_ignored(value: object, expected: Promoti
 @pytest.mark.parametrize("heartbeat", [[1], "x", 3, {}, {"session": 7}, {"session": "s-0"}, b"no json"])
 def test_corrupt_heartbeat_does_not_evict_the_primary(heartbeat: object) -> None:
     """The primary overwrites it a second later."""
-    view = make_view(lock=[{**entry("k", {}), "Session": "s-1"}], heartbeat=[entry(keys.HEARTBEAT, heartbeat)])
+    view = make_view(lock=[{**entry(keys.PRIMARY_LOCK, {}), "Session": "s-1"}], heartbeat=[entry(keys.HEARTBEAT, heartbeat)])
     consul: Any = Mock(read=Mock(side_effect=AssertionError("the primary must not be suspected")))
     assert not Standby(consul, FakeSession(), view, "m2").evict_stalled_primary()  # type: ignore[arg-type]
 
@@ -318,7 +346,7 @@ def test_corrupt_heartbeat_does_not_evict_the_primary(heartbeat: object) -> None
     [([], []), ([{"epoch": 3}, {"epoch": 7}], [3, 7]), ([{"epoch": "9"}, {"epoch": True}, {}, b"no json", [9]], [])],
 )
 def test_only_integers_count_as_reported_epochs(reports: list[object], epochs: list[int]) -> None:
-    entries = [entry(keys.report_key(f"w{n}"), value) for n, value in enumerate(reports)]
+    entries = [entry(keys.REPORTS.of(f"w{n}"), value) for n, value in enumerate(reports)]
     assert make_view(reports=entries).reported_epochs() == epochs
 
 
@@ -337,15 +365,15 @@ def test_refresh_rereads_planner_input_with_consistent_reads() -> None:
     view.refresh_consistent()
     assert view.desired_state()[0] == new
     assert all(path.endswith("consistent") for path in paths)
-    assert len(paths) == len([stale for _, stale in _WATCHES.values() if not stale])
+    assert len(paths) == len([stale for _, stale in started_watches().values() if not stale])
 
 
 def test_view_decodes_desired_specs_and_reports() -> None:
     view = make_view(
         desired=[entry(keys.DESIRED_SERVICES, DesiredServices(services={"web": make_spec()}))],
         reports=[
-            entry(keys.report_key("w1"), WorkerReport(epoch=1, services={"web": report()})),
-            entry(keys.report_key("w2"), {"at": 0}),
+            entry(keys.REPORTS.of("w1"), WorkerReport(epoch=1, services={"web": report()})),
+            entry(keys.REPORTS.of("w2"), {"at": 0}),
         ],
     )
     assert view.desired_state()[0] == DesiredServices(services={"web": make_spec()})
@@ -374,8 +402,8 @@ def test_view_decodes_desired_specs_and_reports() -> None:
 )
 def test_malformed_report_does_not_affect_other_workers(value: bytes) -> None:
     """A worker can write anything below its own prefix, and must not be able to crash the orchestrators."""
-    valid = entry(keys.report_key("w1"), {"services": {"web": report(cpu=50.0)}})
-    view = make_view(reports=[entry(keys.report_key("w2"), value), valid])
+    valid = entry(keys.REPORTS.of("w1"), {"services": {"web": report(cpu=50.0)}})
+    view = make_view(reports=[entry(keys.REPORTS.of("w2"), value), valid])
     reports = view.reports()
     assert reports["w1"] == {"web": report(cpu=50.0)}
     instances = observed_instances(reports, WORKERS)
@@ -490,9 +518,9 @@ class FakeStore:
         matches = sorted(key for key in self.values if key.startswith(prefix))
         return 1, (matches if "keys" in query else [entry(key, self.values[key]) for key in matches]) or None
 
-    def read(self, key: str, consistent: bool = False) -> tuple[int, Any]:
+    def read(self, key: str, consistent: bool = False) -> Any:
         assert consistent
-        return 1, self.values.get(key)
+        return kv_view(self.values).get(key)
 
     def transact(self, operations: Iterable[Mapping[str, Any]], timeout: float) -> int:
         written = list(operations)
@@ -516,7 +544,7 @@ class FakeStore:
 
     def placed(self) -> dict[str, set[str]]:
         """Return the assigned service names by host."""
-        return {keys.host_of(k): set(v["services"]) for k, v in self.values.items() if k.endswith(keys.ASSIGNMENT_SUFFIX)}
+        return {k.split("/")[2]: set(v["services"]) for k, v in self.values.items() if k.endswith("/services")}
 
     def events(self) -> list[dict[str, Any]]:
         return [value for key, value in sorted(self.values.items()) if key.startswith(keys.EVENTS)]
@@ -571,13 +599,13 @@ def run_cycles(orchestrator: Orchestrator, store: FakeStore, limit: int = 100) -
 
 def test_plan_and_its_events_are_written_in_one_transaction(tmp_path: Path) -> None:
     """Only the assignments of changed hosts are written, with the current epoch."""
-    store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"api": spec()})})
+    store = FakeStore({keys.ASSIGNMENTS.of("w0"): Assignment(epoch=2, services={"api": spec()})})
     orchestrator = make_primary(store, tmp_path, {"api": spec(), "web": spec("r7", 2)})
     run_cycles(orchestrator, store)
     assert store.sizes == [2 + 2 + 2 + 2]  # the fence, the table and ledger, assignments, events
     assert store.placed() == {"w0": {"api"}, "w1": {"web"}, "w2": {"web"}}
-    assert store.values[keys.assignment_key("w1")] == to_data(Assignment(epoch=3, services={"web": spec("r7", 2)}))
-    assert store.values[keys.assignment_key("w0")]["epoch"] == 2
+    assert store.values[keys.ASSIGNMENTS.of("w1")] == to_data(Assignment(epoch=3, services={"web": spec("r7", 2)}))
+    assert store.values[keys.ASSIGNMENTS.of("w0")]["epoch"] == 2
     assert [(e["kind"], e["service"], e["target"], e["epoch"], e["host"]) for e in store.events()] == [
         ("place", "web", "w1", 3, "m1"),
         ("place", "web", "w2", 3, "m1"),
@@ -588,7 +616,7 @@ def test_plan_and_its_events_are_written_in_one_transaction(tmp_path: Path) -> N
     "corrupt", [[1], "x", 3, {"services": [1]}, {"services": {"web": 1}}, {"epoch": 2, "services": {"web": {}}}, None]
 )
 def test_corrupt_assignment_is_overwritten(tmp_path: Path, corrupt: Any) -> None:
-    store = FakeStore({keys.assignment_key("w0"): corrupt})
+    store = FakeStore({keys.ASSIGNMENTS.of("w0"): corrupt})
     run_cycles(make_primary(store, tmp_path, {"web": spec("r7", 3)}), store)
     assert store.placed() == {"w0": {"web"}, "w1": {"web"}, "w2": {"web"}}
 
@@ -597,14 +625,14 @@ def test_spec_change_within_a_revision_updates_the_assignment(tmp_path: Path) ->
     """No event is written. An assignment of another revision is left to the rolling update."""
     store = FakeStore(
         {
-            keys.assignment_key("w0"): Assignment(epoch=2, services={"api": spec(), "web": spec("r7")}),
-            keys.assignment_key("w1"): Assignment(epoch=2, services={"api": spec(check_host="api.test")}),
+            keys.ASSIGNMENTS.of("w0"): Assignment(epoch=2, services={"api": spec(), "web": spec("r7")}),
+            keys.ASSIGNMENTS.of("w1"): Assignment(epoch=2, services={"api": spec(check_host="api.test")}),
         }
     )
     newest = {"api": spec("r1", 2, check_host="api.test"), "web": spec("r7", check_host="web.test")}
     run_cycles(make_primary(store, tmp_path, newest), store)
-    assert store.values[keys.assignment_key("w0")] == to_data(Assignment(epoch=3, services=newest))
-    assert store.values[keys.assignment_key("w1")]["services"] == {"api": to_data(newest["api"])}
+    assert store.values[keys.ASSIGNMENTS.of("w0")] == to_data(Assignment(epoch=3, services=newest))
+    assert store.values[keys.ASSIGNMENTS.of("w1")]["services"] == {"api": to_data(newest["api"])}
     assert store.events() == []
     assert refresh_assignments({"w0": {"api": spec("r0")}}, newest, 3, 24)[1] == []
 
@@ -627,9 +655,9 @@ def test_assignment_refresh_is_split_across_transactions(tmp_path: Path) -> None
 
 def test_service_that_is_no_longer_desired_is_removed(tmp_path: Path) -> None:
     """An empty assignment remains for the worker to read."""
-    store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"api": spec()})})
+    store = FakeStore({keys.ASSIGNMENTS.of("w0"): Assignment(epoch=2, services={"api": spec()})})
     run_cycles(make_primary(store, tmp_path, {}), store)
-    assert store.values[keys.assignment_key("w0")] == {"epoch": 3, "services": {}}
+    assert store.values[keys.ASSIGNMENTS.of("w0")] == {"epoch": 3, "services": {}}
 
 
 UNREADABLE = {**to_data(spec()), "check": {"kind": "from-a-newer-release"}}
@@ -638,7 +666,7 @@ UNREADABLE = {**to_data(spec()), "check": {"kind": "from-a-newer-release"}}
 @pytest.mark.parametrize("assigned", [to_data(spec()), UNREADABLE])
 def test_a_service_with_an_unreadable_spec_is_left_unchanged(tmp_path: Path, assigned: dict[str, Any]) -> None:
     """Its assignment survives a write to the same host. It is removed only when it is no longer desired."""
-    key = keys.assignment_key("w0")
+    key = keys.ASSIGNMENTS.of("w0")
     store = FakeStore({key: {"epoch": 2, "services": {"api": assigned}}})
     run_cycles(make_primary(store, tmp_path, {"api": UNREADABLE, "web": spec(low=3)}), store)
     assert store.values[key]["services"] == {"api": assigned, "web": to_data(spec(low=3))}
@@ -647,10 +675,10 @@ def test_a_service_with_an_unreadable_spec_is_left_unchanged(tmp_path: Path, ass
 
 
 def test_unreadable_spec_retains_its_state_and_blocks_a_drain(tmp_path: Path) -> None:
-    state = {keys.job_key("api"): {"at": 1.0}, keys.release_key("api"): ReleaseRecord(state=ReleaseState.DONE)}
-    store = FakeStore({**state, keys.assignment_key("w0"): {"epoch": 2, "services": {"api": UNREADABLE}}})
+    state = {keys.JOBS.of("api"): {"at": 1.0}, keys.RELEASES.of("api"): ReleaseRecord(state=ReleaseState.DONE)}
+    store = FakeStore({**state, keys.ASSIGNMENTS.of("w0"): {"epoch": 2, "services": {"api": UNREADABLE}}})
     jobs, releases = ([entry(key, value)] for key, value in state.items())
-    hosts = [entry(keys.drain_key("w0"), Drain())]
+    hosts = [entry(keys.DRAINS.of("w0"), Drain())]
     run_cycles(make_primary(store, tmp_path, {"api": UNREADABLE}, jobs=jobs, releases=releases, hosts=hosts), store)
     assert state.keys() <= store.values.keys()
     drain = from_data(HostRequestStatus, store.values[keys.HOST_REQUEST_STATUS]).drain_of("w0")
@@ -659,19 +687,19 @@ def test_unreadable_spec_retains_its_state_and_blocks_a_drain(tmp_path: Path) ->
 
 
 def test_only_changed_reports_are_decoded_again() -> None:
-    first, second = (entry(keys.report_key(host), WorkerReport(services={"web": report()})) for host in ("w1", "w2"))
+    first, second = (entry(keys.REPORTS.of(host), WorkerReport(services={"web": report()})) for host in ("w1", "w2"))
     view = make_view(reports=[first, second])
     before = view.reports()
-    view._update("reports", [dict(first), entry(keys.report_key("w2"), WorkerReport())])
+    view._update("reports", [dict(first), entry(keys.REPORTS.of("w2"), WorkerReport())])
     assert view.reports()["w1"] is before["w1"]
     assert view.reports()["w2"] == {}
 
 
 def test_missing_desired_services_key_changes_no_assignment(tmp_path: Path) -> None:
     """Running services must survive the restore of an old snapshot."""
-    store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"api": spec()})})
+    store = FakeStore({keys.ASSIGNMENTS.of("w0"): Assignment(epoch=2, services={"api": spec()})})
     run_cycles(make_primary(store, tmp_path, None), store)
-    assert store.values[keys.assignment_key("w0")] == to_data(Assignment(epoch=2, services={"api": spec()}))
+    assert store.values[keys.ASSIGNMENTS.of("w0")] == to_data(Assignment(epoch=2, services={"api": spec()}))
     assert store.values[keys.NETWORK_TABLE]["services"].keys() == {"api"}
 
 
@@ -795,7 +823,7 @@ def test_new_primary_continues_from_the_stored_count() -> None:
 @pytest.mark.parametrize("stored", [None, [], "x", 7, {}])
 def test_missing_or_invalid_stored_counts_start_at_the_minimum(stored: object) -> None:
     scaler = Autoscaler()
-    scaler.load(stored)
+    scaler.load(kv_view({keys.REPLICA_COUNTS: stored}).mapping(keys.REPLICA_COUNTS))
     assert run_autoscaler(scaler, {}, 1)[0] == {"web": 2}
 
 
@@ -827,8 +855,8 @@ def test_autoscaled_count_stays_within_its_limits(history: list[tuple[int, list[
 
 def test_watches_cover_only_the_required_paths() -> None:
     """Only the watches for the election may use stale reads."""
-    assert {name for name, (_, stale) in _WATCHES.items() if stale} == {"lock", "promotion", "heartbeat"}
-    assert {path.split("?")[0] for path, _ in _WATCHES.values()} == {
+    assert {name for name, (_, stale) in started_watches().items() if stale} == {"lock", "promotion", "heartbeat"}
+    assert {path.split("?")[0] for path, _ in started_watches().values()} == {
         f"/v1/kv/{key}"
         for key in (
             keys.PRIMARY_LOCK,
@@ -853,7 +881,7 @@ def test_watches_cover_only_the_required_paths() -> None:
 def can_be_primary(host: str) -> list[dict[str, Any]]:
     return [
         alive(host),
-        {"Node": host, "CheckID": keys.ORCHESTRATOR_CHECK, "ServiceID": "nexus-orchestrator", "Status": "passing"},
+        {"Node": host, "CheckID": naming.ORCHESTRATOR_CHECK, "ServiceID": "nexus-orchestrator", "Status": "passing"},
     ]
 
 
@@ -928,8 +956,10 @@ class FakeLockStore:
         self.epoch, self.error = epoch, error
         self.operations: list[Mapping[str, Any]] = []
 
-    def read(self, key: str) -> tuple[int, Any]:
-        return {keys.EPOCH: (7, self.epoch), keys.PRIMARY_LOCK: (3, None)}[key]
+    def get(self, path: str) -> tuple[int, Any]:
+        key = path.removeprefix("/v1/kv/")
+        index, value = {keys.EPOCH: (7, self.epoch), keys.PRIMARY_LOCK: (3, None)}[key]
+        return index, [{**entry(key, value), "ModifyIndex": index}]
 
     def transact(self, operations: Iterable[Mapping[str, Any]], timeout: float) -> int:
         assert timeout <= WRITE_TIMEOUT
@@ -974,8 +1004,8 @@ def test_crash_looping_instance_is_moved_and_backoff_is_stored(tmp_path: Path) -
     """One transaction has the assignments, the backoff for the next primary, and events with the worker's reason."""
     reason = "crashed 5 times without passing: Address already in use"
     looping = report("looping", restarts=5, failures=5, note=reason)
-    reports = [entry(keys.report_key("w0"), WorkerReport(epoch=2, services={"web": looping}))]
-    store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"web": spec()})})
+    reports = [entry(keys.REPORTS.of("w0"), WorkerReport(epoch=2, services={"web": looping}))]
+    store = FakeStore({keys.ASSIGNMENTS.of("w0"): Assignment(epoch=2, services={"web": spec()})})
     orchestrator = make_primary(store, tmp_path, {"web": spec()}, reports=reports)
     run_cycles(orchestrator, store)
     assert store.sizes == [2 + 2 + 2 + 1 + 2]
@@ -995,7 +1025,7 @@ def test_non_integer_failure_count_is_read_as_zero(failures: object) -> None:
     """A worker may write anything into its report."""
     report = {"revision": "r1", "state": "looping", "failures": failures, "note": "x" * 5000}
     instance = observed_instances(
-        make_view(reports=[entry(keys.report_key("w1"), {"services": {"web": report}})]).reports(), WORKERS
+        make_view(reports=[entry(keys.REPORTS.of("w1"), {"services": {"web": report}})]).reports(), WORKERS
     )["web", "w1"]
     assert instance.failures == 0
     assert len(instance.note) == MAX_TEXT
@@ -1005,7 +1035,7 @@ def test_non_integer_failure_count_is_read_as_zero(failures: object) -> None:
 def test_a_report_cannot_overflow_the_primarys_transaction(value: Any) -> None:
     """These fields are copied into events, job states and the status line."""
     report = {"revision": value, "state": value, "note": value, "run": {"id": "1", "reason": value, "exit_code": 10**4000}}
-    bounded = make_view(reports=[entry(keys.report_key("w1"), {"services": {"web": report}})]).reports()["w1"]
+    bounded = make_view(reports=[entry(keys.REPORTS.of("w1"), {"services": {"web": report}})]).reports()["w1"]
     assert len(json.dumps(to_data(bounded), ensure_ascii=False).encode()) < 2000
     assert bounded["web"].run is not None
     assert bounded["web"].run.id == "1"

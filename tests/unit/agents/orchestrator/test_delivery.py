@@ -26,7 +26,7 @@ from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitRea
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import ServiceSpec, VolumeMount
 from nexus_agents.protocol.versions import ServiceVersions
-from tests.support.kv_snapshots import kv_snapshot
+from tests.support.kv_views import kv_view
 from tests.support.samples.network_services import service
 
 OLD, NEW = service("web", source_sha256="aa"), service("web", revision="r2", source_sha256="bb")
@@ -137,6 +137,6 @@ def test_status_and_the_alert_agree(artifact: str, cause: Cause, has_holder: boo
     [gap] = find_gaps(RECORDS, reports, 1, 0)
     [problem] = gap_problems([gap])
     assert (gap.is_tolerated, problem.host, "\x1b" in problem.line) == (not is_problem, "w1", False)
-    values = {keys.delivery_needs_key("w1"): RECORDS["w1"], **{keys.delivery_report_key(h): r for h, r in reports.items()}}
-    cluster = AlertInputs(kv_snapshot(values), {"w1": True}, PrimaryLock(host="m1", epoch=1))
+    values = {keys.DELIVERY_NEEDS.of("w1"): RECORDS["w1"], **{keys.DELIVERY_REPORTS.of(h): r for h, r in reports.items()}}
+    cluster = AlertInputs(kv_view(values), {"w1": True}, PrimaryLock(host="m1", epoch=1))
     assert [c.id for c in delivery_conditions(cluster, {"delivery": 300}, 0)] == (["delivery:w1"] if is_problem else [])

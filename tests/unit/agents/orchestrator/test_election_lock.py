@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.common.consul import ConsulError
+from nexus_agents.common.consul import ConsulError, set_operation
 from nexus_agents.orchestrator import agent
 from nexus_agents.orchestrator.agent import POLL_INTERVAL, RETRY_DELAY, Orchestrator
 from nexus_agents.orchestrator.election import lock as election_lock
@@ -43,8 +43,8 @@ class FakeCluster:
     def clone(self) -> FakeCluster:
         return self
 
-    def read(self, *_: object) -> tuple[int, Any]:
-        return 0, self.epoch
+    def get(self, path: str) -> tuple[int, Any]:
+        return 0, [{**set_operation(path.removeprefix("/v1/kv/"), self.epoch), "ModifyIndex": 0}]
 
     def put(self, path: str, *_: object, **__: object) -> Any:
         self.requests.append(path)
@@ -97,7 +97,7 @@ def test_failed_caller_condition_does_not_drop_the_lock(cluster: FakeCluster, lo
 
     cluster.on_write = reject  # type: ignore[method-assign]
     with pytest.raises(ConsulError):
-        lock.write([{"Verb": "check-index", "Key": keys.volume_key("data"), "Index": 7}], [])
+        lock.write([{"Verb": "check-index", "Key": keys.VOLUMES.of("data"), "Index": 7}], [])
     assert lock.held
     rejected.add(1)
     with pytest.raises(NotPrimaryError):

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from nexus_agents.common.consul import parse_view
 from nexus_agents.orchestrator.jobs import (
     LOST_AFTER,
     MAX_HISTORY,
@@ -374,8 +375,8 @@ def test_unknown_time_zone_is_reported_once() -> None:
 @pytest.mark.parametrize("value", [None, [], {"run": 5}, {"run": {"id": "x"}, "history": 3}, {"next_due": "soon"}])
 def test_corrupt_job_state_is_read_as_empty(value: object) -> None:
     """It retains its index, so that the next write replaces it."""
-    entry = {"Key": keys.job_key("job"), "Value": base64.b64encode(json.dumps(value).encode()).decode(), "ModifyIndex": 7}
-    assert read_jobs([entry]) == ({"job": JobState(index=7)}, frozenset())
+    entry = {"Key": keys.JOBS.of("job"), "Value": base64.b64encode(json.dumps(value).encode()).decode(), "ModifyIndex": 7}
+    assert read_jobs(parse_view([entry])) == ({"job": JobState(index=7)}, frozenset())
 
 
 def test_job_state_with_an_active_run_round_trips() -> None:
@@ -383,7 +384,7 @@ def test_job_state_with_an_active_run_round_trips() -> None:
     cluster.at(60)
     operation = cluster.states["job"].write_operation("job")
     entry = {**operation, "ModifyIndex": cluster.states["job"].index}
-    assert read_jobs([entry, {"Key": keys.job_run_request_key("job"), "Value": "", "ModifyIndex": 9}]) == (
+    assert read_jobs(parse_view([entry, {"Key": keys.JOB_RUN_REQUESTS.of("job"), "Value": "", "ModifyIndex": 9}])) == (
         cluster.states,
         {"job"},
     )

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from nexus_agents.common.consul import parse_view
 from nexus_agents.common.runtime import format_utc, now, wall_time
 from nexus_agents.orchestrator.agent import DRAINED_DELAY
-from nexus_agents.orchestrator.maintenance import active_pauses, read_drains, read_pauses
+from nexus_agents.orchestrator.maintenance import active_pauses
 from nexus_agents.orchestrator.notices import read_notices
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
@@ -20,15 +21,15 @@ from .test_cluster_view import FakeStore, check, entry, make_primary, make_view,
 
 
 def drained(host: str) -> dict[str, Any]:
-    return entry(keys.drain_key(host), Drain(reason="a new disk", requested_by="ann@laptop"))
+    return entry(keys.DRAINS.of(host), Drain(reason="a new disk", requested_by="ann@laptop"))
 
 
 def reported(host: str, *services: str) -> dict[str, Any]:
-    return entry(keys.report_key(host), WorkerReport(epoch=3, services={name: report() for name in services}))
+    return entry(keys.REPORTS.of(host), WorkerReport(epoch=3, services={name: report() for name in services}))
 
 
 def test_drain_moves_the_service_and_reports_status_and_events(tmp_path: Path) -> None:
-    store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"web": spec()})})
+    store = FakeStore({keys.ASSIGNMENTS.of("w0"): Assignment(epoch=2, services={"web": spec()})})
     watches: dict[str, Any] = {"reports": [reported("w0", "web")], "health": [check("w0", "web")]}
     orchestrator = make_primary(store, tmp_path, {"web": spec()}, hosts=[drained("w0")], **watches)
     run_cycles(orchestrator, store)
@@ -54,7 +55,7 @@ def test_replica_shortfall_caused_by_a_drain_is_reported(tmp_path: Path) -> None
 
 
 def paused(host: str, until: object) -> dict[str, Any]:
-    return entry(keys.pause_key(host), {"until": until, "reason": "new kernels", "requested_by": ""})
+    return entry(keys.PAUSES.of(host), {"until": until, "reason": "new kernels", "requested_by": ""})
 
 
 def test_cluster_pause_stops_placement_until_it_expires(tmp_path: Path) -> None:
@@ -84,7 +85,7 @@ def test_cluster_pause_stops_placement_until_it_expires(tmp_path: Path) -> None:
 @pytest.mark.parametrize("until", [None, "soon", 1e15, float("inf"), 0, True])
 def test_pause_without_a_valid_end_is_ignored(until: object) -> None:
     """An invalid value must not disable self-healing forever."""
-    assert active_pauses(read_pauses([paused("all", until)]), 1e9) == {}
+    assert active_pauses(parse_view([paused("all", until)]).all(keys.PAUSES), 1e9) == {}
 
 
 def test_drain_is_acknowledged_once_without_any_services(tmp_path: Path) -> None:
@@ -96,7 +97,7 @@ def test_drain_is_acknowledged_once_without_any_services(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("value", [b"no json", 7, [], {"allow_downtime": "yes"}, {"reason": None}])
 def test_corrupt_drain_is_read_as_a_drain_without_downtime(value: object) -> None:
-    [drain] = read_drains([entry(keys.drain_key("w1"), value)]).values()
+    [drain] = parse_view([entry(keys.DRAINS.of("w1"), value)]).all(keys.DRAINS).values()
     assert drain == Drain()
 
 

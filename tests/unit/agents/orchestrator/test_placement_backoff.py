@@ -22,9 +22,11 @@ from nexus_agents.orchestrator.placement.backoff import (
 from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, ObservedState, Worker
 from nexus_agents.orchestrator.placement.model import desired_services as from_specs
 from nexus_agents.orchestrator.placement.planner import plan_placement
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.samples.placements import action_texts, desired_services, observed
 
@@ -176,7 +178,11 @@ def test_backed_off_worker_is_used_as_a_last_resort() -> None:
     plan_actions(tracker, make_state("w1 w2", "web@w1", w1=LOOPING))
     assert plan_actions(tracker, make_state("w1 w2:dead", "web@w2")) == ["place web w1", "remove web w2"]
     tracker = BackoffTracker()
-    tracker.load({"web": {h: {"revision": "r1", "until": 2e9, "reason": "x"} for h in ("w1", "w2")}})
+    tracker.load(
+        kv_view(
+            {keys.PLACEMENT_FAILURES: {"web": {h: {"revision": "r1", "until": 2e9, "reason": "x"} for h in ("w1", "w2")}}}
+        ).mapping(keys.PLACEMENT_FAILURES)
+    )
     assert plan_actions(tracker, make_state("w1 w2", "web@w1", w1=LOOPING)) == []
 
 
@@ -215,7 +221,11 @@ def test_revision_that_always_fails_never_replaces_an_old_instance(workers: int,
 def test_revision_that_is_ready_somewhere_is_updated_in_place() -> None:
     """A ready instance shows that the worker was the cause of the failure."""
     tracker = BackoffTracker()
-    tracker.load({"web": {"w3": {"revision": "r1", "until": 2e9, "reason": "x"}}})
+    tracker.load(
+        kv_view({keys.PLACEMENT_FAILURES: {"web": {"w3": {"revision": "r1", "until": 2e9, "reason": "x"}}}}).mapping(
+            keys.PLACEMENT_FAILURES
+        )
+    )
     assert plan_actions(tracker, make_state("w1 w2 w3", "web@w1 web@w2:r0"), "web=2") == ["replace web w2"]
     assert plan_actions(tracker, make_state("w1 w2 w3", "web@w1:r0 web@w2:r0"), "web=2") == []
 
@@ -238,7 +248,11 @@ def test_backoff_ends_after_its_duration_or_with_a_new_revision() -> None:
 def test_backoff_from_a_clock_that_was_ahead_is_capped(until: Any) -> None:
     """It lasts at most BACKOFF_DURATION on the new primary's clock."""
     tracker, moved = BackoffTracker(), make_state("w1 w2", "web@w2")
-    tracker.load({"web": {"w1": {"revision": "r1", "until": until, "reason": "x"}}})
+    tracker.load(
+        kv_view({keys.PLACEMENT_FAILURES: {"web": {"w1": {"revision": "r1", "until": until, "reason": "x"}}}}).mapping(
+            keys.PLACEMENT_FAILURES
+        )
+    )
     tracker.update(moved, desired_services("web=1"), 0.0, 1e9)
     assert to_data(tracker.dump()) in (
         {},
@@ -262,7 +276,7 @@ def test_backoff_is_cleared_when_the_instance_becomes_ready() -> None:
 )
 def test_corrupt_stored_backoffs_are_read_as_empty(stored: Any) -> None:
     tracker = BackoffTracker()
-    tracker.load(stored)
+    tracker.load(kv_view({keys.PLACEMENT_FAILURES: stored}).mapping(keys.PLACEMENT_FAILURES))
     assert tracker.dump() == {}
 
 

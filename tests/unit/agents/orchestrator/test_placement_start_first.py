@@ -19,7 +19,7 @@ from nexus_agents.orchestrator.placement.model import (
 )
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.stale_reports import avoid_stale_hosts
-from nexus_agents.protocol.keys import instance_name
+from nexus_agents.protocol.naming import instance_name
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import NetworkMode, PortMapping, Replicas, VolumeMount
 from tests.support.messages import make_spec

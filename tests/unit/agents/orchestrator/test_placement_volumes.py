@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nexus_agents.common.consul import parse_view
 from nexus_agents.orchestrator.placement.backoff import START_TIMEOUT, BackoffTracker
 from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, ObservedState, VolumePlacement
 from nexus_agents.orchestrator.placement.model import desired_services as from_specs
@@ -274,9 +275,9 @@ def test_placement_creates_new_volume_keys_and_checks_existing_ones() -> None:
     placed = [Action("place", name, "w2", "r1", "") for name in ("db", "job", "web")]
     actions = [*placed, Action("remove", "app", "w1", "r1", "")]
     operations = placement_operations(actions, services, {"data": VolumePlacement("w2", None, 41)})
-    assert operations[0] == {"Verb": "check-index", "Key": keys.volume_key("data"), "Index": 41}
+    assert operations[0] == {"Verb": "check-index", "Key": keys.VOLUMES.of("data"), "Index": 41}
     assert [(o["Verb"], o["Key"], o["Index"], value(o)) for o in operations[1:]] == [
-        ("cas", keys.volume_key("up"), 0, {"host": "w2", "hold": None})
+        ("cas", keys.VOLUMES.of("up"), 0, {"host": "w2", "hold": None})
     ]
 
 
@@ -299,11 +300,11 @@ def test_limit_actions_fits_the_transaction_size() -> None:
 def test_corrupt_volume_placement_has_an_unknown_host(stored: Any) -> None:
     """It must not be treated as a new volume."""
     entry = {
-        "Key": keys.volume_key("data"),
+        "Key": keys.VOLUMES.of("data"),
         "Value": base64.b64encode(json.dumps(stored).encode()).decode(),
         "ModifyIndex": 9,
     }
-    assert read_volume_placements([entry]) == {"data": VolumePlacement("", None, 9)}
+    assert read_volume_placements(parse_view([entry])) == {"data": VolumePlacement("", None, 9)}
 
 
 def test_hold_is_read_with_its_reason() -> None:
@@ -311,7 +312,11 @@ def test_hold_is_read_with_its_reason() -> None:
     holds = []
     for hold in (None, {"reason": "moving to w2", "since": 1}, {"since": 1}, "x"):
         text = base64.b64encode(json.dumps({"host": "w1", "hold": hold}).encode()).decode()
-        holds.append(read_volume_placements([{"Key": keys.volume_key("a.b"), "Value": text, "ModifyIndex": 1}])["a.b"].hold)
+        holds.append(
+            read_volume_placements(parse_view([{"Key": keys.VOLUMES.of("a.b"), "Value": text, "ModifyIndex": 1}]))[
+                "a.b"
+            ].hold
+        )
     assert holds == [None, "moving to w2", "", '"x"']
 
 
@@ -392,7 +397,8 @@ def test_volume_copies_come_from_markers_and_assignments(everywhere: bool, hosts
     """With `replicas: all`, an assignment counts as a copy even if the worker has written no marker."""
     spec = make_spec("db", replicas=Replicas(all=everywhere), volumes=(VolumeMount(source="data", target="/x"),))
     assert find_volume_copies(
-        [keys.volume_marker_key("w1", "data"), keys.reports_prefix("w3") + "other"], {"w2": {"db": spec}}
+        keys.VOLUME_MARKERS.names_in([keys.VOLUME_MARKERS.of("w1", "data"), keys.REPORTS.prefix("w3") + "other"]),
+        {"w2": {"db": spec}},
     ) == {"data": hosts}
 
 

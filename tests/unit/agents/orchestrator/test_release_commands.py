@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from nexus_agents.common.consul import parse_view
 from nexus_agents.orchestrator.placement.model import MemoryClaim, ObservedState, VolumePlacement, desired_services
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.release_commands import ReleaseStep, next_release_step, read_releases, ready_specs
@@ -50,9 +51,13 @@ class Cluster:
 
     def releases(self) -> Any:
         return read_releases(
-            {"Key": key, "Value": base64.b64encode(json.dumps(value).encode()).decode(), "ModifyIndex": index}
-            for key, (index, value) in self.values.items()
-            if key.startswith(keys.RELEASES)
+            parse_view(
+                (
+                    {"Key": key, "Value": base64.b64encode(json.dumps(value).encode()).decode(), "ModifyIndex": index}
+                    for key, (index, value) in self.values.items()
+                    if key.startswith(keys.RELEASES)
+                )
+            )
         )
 
     def step(self) -> ReleaseStep:
@@ -72,11 +77,11 @@ class Cluster:
         return step
 
     def record(self, name: str = "web") -> ReleaseRecord:
-        return from_data(ReleaseRecord, self.values[keys.release_key(name)][1])
+        return from_data(ReleaseRecord, self.values[keys.RELEASES.of(name)][1])
 
     def assigned_releases(self, host: str) -> dict[str, str]:
         """Return the revisions of the release commands assigned to this worker, by service."""
-        _, value = self.values.get(keys.release_assignment_key(host), (0, {"epoch": 0, "releases": {}}))
+        _, value = self.values.get(keys.RELEASE_ASSIGNMENTS.of(host), (0, {"epoch": 0, "releases": {}}))
         return {name: assigned.spec.revision for name, assigned in from_data(ReleaseAssignment, value).releases.items()}
 
     def report(self, state: str, reason: str = "", name: str = "web") -> None:
@@ -110,7 +115,7 @@ def test_rolling_update_waits_for_the_release_command() -> None:
         kind=EventKind.RELEASE, service="web", text="the release command of web on w3 succeeded"
     )
     assert (cluster.assigned_releases("w3"), cluster.record().state) == ({}, "done")
-    assert "spec" not in cluster.values[keys.release_key("web")][1]
+    assert "spec" not in cluster.values[keys.RELEASES.of("web")][1]
     assert cluster.actions() == ["place web w3"]
     assert cluster.step().operations == ()
 
@@ -143,7 +148,7 @@ def test_failed_release_is_retried_only_by_a_deploy() -> None:
     assert cluster.step().waiting == {}
     cluster.specs = [spec(replicas=2)]
     first = cluster.record().run_id
-    del cluster.values[keys.release_key("web")]  # as the deploy does
+    del cluster.values[keys.RELEASES.of("web")]  # as the deploy does
     cluster.step()
     assert (cluster.record().state, cluster.record().run_id == first) == ("running", False)
 
@@ -188,7 +193,7 @@ def test_release_runs_on_the_volume_host_or_places_the_volume() -> None:
     """The release may be the first writer of the volume. It waits while the volume's host is dead."""
     volume = (VolumeMount(source="data", target="/srv"),)
     cluster = Cluster([spec(volumes=volume)])
-    volume_operations = [o for o in cluster.step().operations if o["Key"] == keys.volume_key("data")]
+    volume_operations = [o for o in cluster.step().operations if o["Key"] == keys.VOLUMES.of("data")]
     assert [(o["Verb"], json.loads(base64.b64decode(o["Value"]))["host"]) for o in volume_operations] == [("cas", "w1")]
 
     cluster = Cluster([spec(volumes=volume)], volume_placements={"data": VolumePlacement("w2", None, 0)})
@@ -224,7 +229,7 @@ def test_releases_run_concurrently_and_removed_ones_are_deleted() -> None:
     assert cluster.assigned_releases("w1") == {"b": "r2"}
     cluster.specs = []
     cluster.step()
-    assert keys.release_key("a") not in cluster.values
+    assert keys.RELEASES.of("a") not in cluster.values
     assert cluster.step().operations == ()  # the release of b is still running
     cluster.report("done", name="b")
     cluster.step()
@@ -237,7 +242,7 @@ def test_releases_run_concurrently_and_removed_ones_are_deleted() -> None:
 )
 def test_corrupt_record_does_not_block_the_release(value: Any) -> None:
     """It is ignored, or replaced if its host is unknown."""
-    cluster = Cluster([spec()], values={keys.release_key("web"): (5, value)})
+    cluster = Cluster([spec()], values={keys.RELEASES.of("web"): (5, value)})
     cluster.step()
     assert cluster.assigned_releases("w1") == {"web": "r2"}
 
@@ -301,12 +306,12 @@ def test_running_release_with_unreadable_spec_stays_assigned() -> None:
     cluster = Cluster([spec()], "w1")
     cluster.step()
     cluster.report("running")
-    record = cluster.values[keys.release_key("web")][1]
+    record = cluster.values[keys.RELEASES.of("web")][1]
     record["spec"]["env"] = 1
     assert cluster.step().operations == ()
     cluster.specs.append(spec("api"))
     cluster.step()
-    assigned = cluster.values[keys.release_assignment_key("w1")][1]["releases"]
+    assigned = cluster.values[keys.RELEASE_ASSIGNMENTS.of("w1")][1]["releases"]
     assert (assigned.keys(), assigned["web"]) == ({"api", "web"}, {"run_id": record["run_id"], "spec": record["spec"]})
     cluster.report("done")
     cluster.step()
@@ -316,7 +321,7 @@ def test_running_release_with_unreadable_spec_stays_assigned() -> None:
 def test_waiting_release_with_unreadable_spec_is_assigned_again() -> None:
     cluster = Cluster([spec()], "w1")
     cluster.step()
-    cluster.values[keys.release_key("web")][1]["spec"]["env"] = 1
+    cluster.values[keys.RELEASES.of("web")][1]["spec"]["env"] = 1
     cluster.report("waiting")
     cluster.step()
     assert cluster.record().spec == spec()

@@ -8,7 +8,7 @@ import pytest
 
 from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.alerts.standby_rule import standby_conditions
-from nexus_agents.common.consul import KvSnapshot, encode_value
+from nexus_agents.common.consul import encode_value, parse_view
 from nexus_agents.orchestrator.placement.model import VolumePlacement, Worker
 from nexus_agents.orchestrator.volume_failover import FailoverInputs, list_barriers, plan_failovers, reserving_standbys
 from nexus_agents.protocol import keys
@@ -18,6 +18,8 @@ from nexus_agents.protocol.network import Barrier, ClusterHost
 from nexus_agents.protocol.spec import VolumeMount
 from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, evaluate_standbys
 from nexus_agents.protocol.takeover import Obstacle
+from nexus_agents.protocol.view import KvView
+from tests.support.kv_views import kv_view
 from tests.support.samples.workloads import sized
 
 RECORD = StandbyRecord(
@@ -25,8 +27,8 @@ RECORD = StandbyRecord(
 )
 
 
-def snapshot(values: dict[str, str]) -> KvSnapshot:
-    return KvSnapshot({"Key": key, "Value": value, "ModifyIndex": 1} for key, value in values.items())
+def snapshot(values: dict[str, str]) -> KvView:
+    return parse_view({"Key": key, "Value": value, "ModifyIndex": 1} for key, value in values.items())
 
 
 HOSTS = {name: ClusterHost(address="10.9.0.1", roles=("manager", "worker")) for name in ("w1", "w2", "w3")}
@@ -37,7 +39,7 @@ UP = {"w1": Worker("w1", alive=True), "w2": Worker("w2", alive=True)}
 def health_after_decision(**changes) -> StandbyHealth:
     """Return what `status` reads once the primary has decided about a pair that was in sync."""
     state = FailoverState(generation=1, round=1, in_sync=True)
-    messages = {keys.standby_key("shop"): RECORD, keys.failover_key("shop"): state}
+    messages = {keys.STANDBY_RECORDS.of("shop"): RECORD, keys.FAILOVERS.of("shop"): state}
     values = {key: encode_value(to_data(message)) for key, message in messages.items()}
     placements = {"data": VolumePlacement("w1")}
     inputs = FailoverInputs(
@@ -45,7 +47,7 @@ def health_after_decision(**changes) -> StandbyHealth:
     )
     for step in plan_failovers(replace(inputs, **changes)):
         values |= {operation["Key"]: operation["Value"] for operation in step.operations if "Value" in operation}
-    [health] = evaluate_standbys(values, snapshot(values).get, 0)
+    [health] = evaluate_standbys(kv_view(snapshot(values)), 0)
     return health
 
 
@@ -89,7 +91,7 @@ def test_single_manager_on_the_active_host_cannot_arrange_a_takeover() -> None:
 @pytest.mark.parametrize(("in_sync", "obstacle", "reserves"), [(True, "x", True), (False, "", True), (False, "x", False)])
 def test_no_memory_is_reserved_for_a_copy_that_will_not_take_over(in_sync: bool, obstacle: str, reserves: bool) -> None:
     state = FailoverState(generation=1, in_sync=in_sync, obstacle=obstacle)
-    values = snapshot({keys.failover_key("shop"): encode_value(to_data(state))})
+    values = snapshot({keys.FAILOVERS.of("shop"): encode_value(to_data(state))})
     assert bool(reserving_standbys({"shop": RECORD}, values)) == reserves
 
 
@@ -98,16 +100,16 @@ def test_no_memory_is_reserved_for_a_copy_that_will_not_take_over(in_sync: bool,
 )
 def test_takeover_keeps_the_mode_and_reports_what_it_can_lose(is_async: bool, answering, was_protected: bool) -> None:
     messages = {
-        keys.standby_key("shop"): replace(RECORD, is_async=is_async),
-        keys.failover_key("shop"): FailoverState(generation=1, round=1, in_sync=True, promoting=True),
-        keys.lease_report_key("w2", "shop"): LeaseReport(generation=1, round=1, is_ready=True, sequence=3, equal_at=5),
+        keys.STANDBY_RECORDS.of("shop"): replace(RECORD, is_async=is_async),
+        keys.FAILOVERS.of("shop"): FailoverState(generation=1, round=1, in_sync=True, promoting=True),
+        keys.LEASE_REPORTS.of("w2", "shop"): LeaseReport(generation=1, round=1, is_ready=True, sequence=3, equal_at=5),
     }
     values = snapshot({key: encode_value(to_data(message)) for key, message in messages.items()})
     workers, placements = UP | {"w1": Worker("w1", alive=False)}, {"data": VolumePlacement("w1")}
     inputs = FailoverInputs(values=values, workers=workers, placements=placements, hosts=HOSTS, is_paused=False, now=40)
     [step] = plan_failovers(replace(inputs, barriers=list_barriers(values, answering, ())))
     written = snapshot({operation["Key"]: operation["Value"] for operation in step.operations if "Value" in operation})
-    [record] = written.below(StandbyRecord, keys.STANDBY_RECORDS).values()
+    [record] = written.all(keys.STANDBY_RECORDS).values()
     assert (record.is_async, record.takeover.was_protected) == (is_async, was_protected)
     [alert, *_] = standby_conditions(AlertInputs(written), {"standby": 300}, 41)
     assert ["except" in text for text in (step.events[0].text, alert.text)] == [was_protected] * 2
@@ -118,9 +120,9 @@ PROMOTING = FailoverState(generation=1, round=2, in_sync=True, promoting=True)
 
 def barriers(record=RECORD, state=PROMOTING, answer=None, answering=("w1",), offline=()) -> dict[str, Barrier]:
     messages = {
-        keys.standby_key("shop"): record,
-        keys.failover_key("shop"): state,
-        keys.lease_report_key("w2", "shop"): answer,
+        keys.STANDBY_RECORDS.of("shop"): record,
+        keys.FAILOVERS.of("shop"): state,
+        keys.LEASE_REPORTS.of("w2", "shop"): answer,
     }
     values = snapshot({key: encode_value(to_data(message)) for key, message in messages.items() if message})
     return list_barriers(values, answering, offline)

@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from nexus_agents.common import atomic_files
-from nexus_agents.common.consul import ConsulError, set_operation
+from nexus_agents.common.consul import ConsulError, parse_view, set_operation
 from nexus_agents.common.probes import CheckResult
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
@@ -45,7 +45,7 @@ def make_assignment(epoch: int, *specs: ServiceSpec) -> Assignment:
 
 def kv_entries(value: object, index: int = 7) -> list[dict[str, Any]]:
     """Return `value` as the KV entries that the assignment watch delivers."""
-    return [{**set_operation(keys.assignment_key("w1"), to_data(value)), "ModifyIndex": index}]
+    return [{**set_operation(keys.ASSIGNMENTS.of("w1"), to_data(value)), "ModifyIndex": index}]
 
 
 class Host:
@@ -133,7 +133,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
 def test_assignment_is_stored_and_applied(host: Host) -> None:
     """It is written to a private file before any step, and a restarted agent loads it from there."""
     agent = host.agent()
-    agent._on_assignments(kv_entries(make_assignment(3, spec())))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, spec()))))
     file = host.directory / "assignments.json"
     assert json.loads(file.read_text()) == {**to_data(make_assignment(3, spec())), "index": 7}
     assert file.stat().st_mode & 0o777 == 0o600
@@ -147,20 +147,22 @@ def test_assignment_is_stored_and_applied(host: Host) -> None:
 @pytest.mark.parametrize(("index", "accepted"), [(6, False), (7, True), (8, True)])
 def test_older_assignment_of_same_epoch_is_ignored(index: int, accepted: bool, host: Host) -> None:
     """A partitioned manager may serve a stale assignment. It must stop nothing, even after an agent restart."""
-    host.agent()._on_assignments(kv_entries(make_assignment(3, spec("a"), spec("b"))))
+    host.agent()._on_assignments(parse_view(kv_entries(make_assignment(3, spec("a"), spec("b")))))
     agent = host.agent()
-    agent._on_assignments(kv_entries(make_assignment(3, spec("a")), index))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, spec("a")), index)))
     assert set(agent._assignments.services) == ({"a"} if accepted else {"a", "b"})
-    agent._on_assignments(kv_entries(make_assignment(4, spec("c")), 1))  # a new primary after a restored snapshot
+    agent._on_assignments(
+        parse_view(kv_entries(make_assignment(4, spec("c")), 1))
+    )  # a new primary after a restored snapshot
     assert set(agent._assignments.services) == {"c"}
 
 
 @pytest.mark.parametrize(("epoch", "accepted"), [(1, False), (2, False), (3, True), (4, True)])
 def test_assignment_of_older_epoch_is_ignored(epoch: int, accepted: bool, host: Host) -> None:
     """A former primary's assignment has no effect, even after an agent restart."""
-    host.agent()._on_assignments(kv_entries(make_assignment(3, spec())))
+    host.agent()._on_assignments(parse_view(kv_entries(make_assignment(3, spec()))))
     agent = host.agent()
-    agent._on_assignments(kv_entries(make_assignment(epoch, spec("other"))))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(epoch, spec("other")))))
     assert set(agent._assignments.services) == {"other" if accepted else "web"}
     assert set(host.agent()._assignments.services) == {"other" if accepted else "web"}
 
@@ -172,7 +174,7 @@ def test_missing_or_corrupt_assignment_stops_nothing(value: Any, host: Host) -> 
     host.store_assignment(make_assignment(3, spec()))
     host.units["web"] = Unit("r1", "active")
     agent = host.agent(web=True)
-    agent._on_assignments(value)
+    agent._on_assignments(parse_view(value))
     host.run_for(agent, 5)
     assert host.calls == []
 
@@ -192,7 +194,7 @@ def test_missing_or_corrupt_assignment_file_stops_nothing(stored: str | None, ho
 def test_assignment_is_applied_when_disk_is_full(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     agent = host.agent()
     monkeypatch.setattr(worker_agent, "write_atomically", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
-    agent._on_assignments(kv_entries(make_assignment(3, spec())))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, spec()))))
     host.run_for(agent, 1)
     assert host.calls == ["start web"]
 
@@ -201,8 +203,8 @@ def test_assignment_is_applied_when_disk_is_full(host: Host, monkeypatch: pytest
 def test_malformed_assignment_does_not_end_watch(value: object, host: Host) -> None:
     """An exception would end the watch permanently."""
     agent = host.agent()
-    agent._on_assignments(kv_entries(value))
-    agent._on_assignments(kv_entries(make_assignment(3, spec())))
+    agent._on_assignments(parse_view(kv_entries(value)))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, spec()))))
     host.run_for(agent, 1)
     assert host.calls == ["start web"]
 
@@ -213,7 +215,7 @@ def test_instance_with_unreadable_spec_is_left_unchanged(host: Host) -> None:
     data["services"]["web"]["check"]["kind"] = "grpc"
     host.units["web"] = Unit("r0", "active")
     first = host.agent(web=True)
-    first._on_assignments(kv_entries(data))
+    first._on_assignments(parse_view(kv_entries(data)))
     for agent in (first, host.agent(web=True)):
         host.run_for(agent, DRAIN_TIME + 3)
         assert host.calls == ["start api"]
@@ -326,7 +328,7 @@ def test_changed_check_host_updates_check_without_restart(host: Host) -> None:
     host.units["web"] = Unit("r1", "active")
     agent = host.agent(web=True)
     host.run_for(agent, 3)
-    agent._on_assignments(kv_entries(make_assignment(3, spec(check_host="web.test")), 9))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, spec(check_host="web.test")), 9)))
     host.run_for(agent, 3)
     assert host.calls == []
     assert agent._checks._runners["web"].check.target.host == "web.test"

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from nexus_agents.common.consul import ConsulError
+from nexus_agents.common.consul import ConsulError, parse_view
 from nexus_agents.common.probes import CheckResult
 from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.spec import ServiceSpec
@@ -22,7 +22,7 @@ PASSING, FAILING = ("r1", True), ("r1", False)
 
 
 def assign(agent: WorkerAgent, *specs: ServiceSpec) -> None:
-    agent._on_assignments(kv_entries(make_assignment(1, *specs)))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(1, *specs))))
 
 
 @pytest.fixture

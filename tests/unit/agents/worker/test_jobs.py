@@ -7,6 +7,7 @@ import json
 
 import pytest
 
+from nexus_agents.common.consul import parse_view
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.reports import InstanceState, JobRunReport, WaitReason
 from nexus_agents.protocol.spec import DEFAULT_JOB_TIMEOUT, ServiceSpec
@@ -44,7 +45,7 @@ def job_host(host: Host, monkeypatch: pytest.MonkeyPatch) -> Host:
 
 
 def start_run(host: Host, agent: WorkerAgent, run: str = "60") -> None:
-    agent._on_assignments(kv_entries(make_assignment(3, job_spec(run))))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, job_spec(run)))))
     host.run_for(agent, 1)
     host.units["job"] = Unit(f"r1.{run}", "activating")
     host.run_for(agent, 3)
@@ -66,7 +67,7 @@ def test_run_starts_once_and_result_is_reported(job_host: Host) -> None:
     state, run = job_status(agent)
     assert (state, run.ended, run.exit_code, run.duration) == (InstanceState.ENDED, True, 0, 12.4)
     assert job_host.listed() == {}
-    agent._on_assignments(kv_entries(make_assignment(3), 8))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3), 8)))
     job_host.run_for(agent, 3)
     assert job_host.calls == ["start job", "stop job"]
 
@@ -79,7 +80,7 @@ def test_restarted_agent_does_not_repeat_run(active: str | None, job_host: Host)
     for _ in range(2):
         agent = job_host.agent()
         job_host.run_for(agent, QUEUE_TIMEOUT + 5)
-        agent._on_assignments(kv_entries(make_assignment(4, job_spec())))
+        agent._on_assignments(parse_view(kv_entries(make_assignment(4, job_spec()))))
         job_host.run_for(agent, 5)
     assert job_host.calls == ["start job"]
     state, run = job_status(agent)
@@ -90,7 +91,7 @@ def test_restarted_agent_does_not_repeat_run(active: str | None, job_host: Host)
 def test_record_of_previous_run_does_not_block_next_run(job_host: Host) -> None:
     agent = job_host.agent()
     for number, run in enumerate(("60", "120", "180")):
-        agent._on_assignments(kv_entries(make_assignment(3, job_spec(run)), 10 + number))
+        agent._on_assignments(parse_view(kv_entries(make_assignment(3, job_spec(run)), 10 + number)))
         job_host.run_for(agent, 1)
     assert job_host.calls == ["start job"] * 3
 
@@ -102,7 +103,7 @@ def test_stored_assignment_starts_no_run_until_confirmed(job_host: Host) -> None
     job_host.run_for(agent, 30)
     assert (job_host.calls, job_status(agent)[0]) == ([], InstanceState.WAITING)
     assert report(agent)["job"].wait_reason is WaitReason.ASSIGNMENT_UNCONFIRMED
-    agent._on_assignments(kv_entries(make_assignment(3, job_spec())))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, job_spec()))))
     job_host.run_for(agent, 1)
     assert job_host.calls == ["start job"]
 
@@ -114,7 +115,7 @@ def test_run_does_not_start_if_it_cannot_be_recorded(job_host: Host, monkeypatch
         raise OSError(errno.ENOSPC, "No space left on device")
 
     agent = job_host.agent()
-    agent._on_assignments(kv_entries(make_assignment(3, job_spec())))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, job_spec()))))
     with monkeypatch.context() as patched:
         patched.setattr(jobs, "write_atomically", disk_full)
         job_host.run_for(agent, 5)
@@ -127,7 +128,7 @@ def test_run_does_not_start_if_it_cannot_be_recorded(job_host: Host, monkeypatch
 def test_run_that_cannot_start_fails_with_reason(job_host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(systemd, "start", lambda specs, _: {specs[0].instance: "directory not found"})
     agent = job_host.agent()
-    agent._on_assignments(kv_entries(make_assignment(3, job_spec())))
+    agent._on_assignments(parse_view(kv_entries(make_assignment(3, job_spec()))))
     job_host.run_for(agent, 5)
     run = agent._job_runs.report("job")
     assert run is not None

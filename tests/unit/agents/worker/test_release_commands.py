@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.common.consul import set_operation
+from nexus_agents.common.consul import parse_view, set_operation
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import AssignedRelease, ReleaseAssignment, ReleaseState
 from nexus_agents.protocol.codec import to_data
@@ -120,7 +120,9 @@ class ReleasingHost:
         """Assign a release run to each service, for example `web="3-1"`."""
         assigned = {name: AssignedRelease(run_id=run, spec=self.spec(name)) for name, run in runs.items()}
         value = to_data(ReleaseAssignment(epoch=3, releases=assigned))
-        agent._releases.on_assignments([{**set_operation(keys.release_assignment_key("w1"), value), "ModifyIndex": 1}])
+        agent._releases.on_assignments(
+            parse_view([{**set_operation(keys.RELEASE_ASSIGNMENTS.of("w1"), value), "ModifyIndex": 1}])
+        )
 
     def spec(self, name: str) -> ServiceSpec:
         return agent_spec(name, "r2", release=("migrate",), image="r.test/web:2" if name == "boxed" else None)
@@ -200,7 +202,7 @@ def test_release_waits_for_its_secrets(releasing: ReleasingHost, tmp_path: Path)
     agent = releasing.host.agent()
     value = AssignedRelease(run_id="3-1", spec=replace(releasing.spec("web"), secrets_digest="d"))
     assigned = to_data(ReleaseAssignment(epoch=3, releases={"web": value}))
-    agent._releases.on_assignments([{**set_operation("k", assigned), "ModifyIndex": 1}])
+    agent._releases.on_assignments(parse_view([{**set_operation("k", assigned), "ModifyIndex": 1}]))
     releasing.host.run_for(agent, 2)
     assert reported(agent)["web"].state == ReleaseState.WAITING
     assert releasing.calls == []
@@ -213,7 +215,7 @@ def test_malformed_release_assignment_is_ignored(value: Any, releasing: Releasin
     agent = releasing.host.agent()
     releasing.assign(agent, web="3-1")
     releasing.host.run_for(agent, 1)
-    agent._releases.on_assignments([{**set_operation("k", value), "ModifyIndex": 2}])
+    agent._releases.on_assignments(parse_view([{**set_operation("k", value), "ModifyIndex": 2}]))
     releasing.host.run_for(agent, 1)
     assert releasing.calls == ["release web 3-1"]
 
@@ -252,7 +254,9 @@ def test_unreadable_release_keeps_running_and_does_not_block_others(releasing: R
         "api": to_data(AssignedRelease(run_id="3-2", spec=releasing.spec("api"))),
         "new": {"run_id": "3-3", "spec": {"env": 1}},
     }
-    agent._releases.on_assignments([{**set_operation("k", {"epoch": 3, "releases": releases}), "ModifyIndex": 1}])
+    agent._releases.on_assignments(
+        parse_view([{**set_operation("k", {"epoch": 3, "releases": releases}), "ModifyIndex": 1}])
+    )
     releasing.host.run_for(agent, 2)
     assert releasing.calls == ["release api 3-2"]
     states = {report.run_id: report.state for report in reported(agent).values()}

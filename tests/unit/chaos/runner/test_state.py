@@ -24,6 +24,7 @@ from fabfile.health.network import parse_network_health
 from fabfile.health.services import ServicesHealth
 from nexus_agents.orchestrator.cluster_view import DEAD_AFTER
 from nexus_agents.protocol.codec import to_data
+from tests.support.kv_views import kv_view
 from tests.support.refusals import refused
 from tests.support.samples.drill_cluster import (
     ALIVE,
@@ -81,7 +82,7 @@ def test_plan_has_target_load_target_and_watch_command() -> None:
     ("before", "during", "problems"), [('[""]', '[""]', 0), ('[""]', '["refused"]', 1), ('["refused"]', '["refused"]', 0)]
 )
 def test_kill_consul_fails_if_a_service_stops_accepting_connections(before: str, during: str, problems: int) -> None:
-    network = parse_network_health(to_data(cluster_values()), ALIVE)
+    network = parse_network_health(kv_view(to_data(cluster_values())), ALIVE)
     drill_plan = plan("kill-consul", "w1", replace(SNAPSHOT, services_health=replace(HEALTHY, network=network)))
     [client] = drill_plan.watched_hosts
     assert client != "w1"

@@ -8,7 +8,7 @@ from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.evaluate import decide_verdict
 from fabfile.chaos.verdict.measures import build_measures
 from fabfile.chaos.verdict.record import DrillRecord, RequestStats
-from fabfile.config.model.objective import Objective
+from nexus_agents.protocol.objective import Objective
 
 OBJECTIVE = Objective(500.0, 0.1)
 

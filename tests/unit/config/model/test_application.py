@@ -15,8 +15,8 @@ from fabfile.config.model.application import (
     with_undeployed,
 )
 from fabfile.config.model.backups import backup_policies
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Service
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.samples.plans import parse_application, published_applications
 from tests.unit.config.test_backups import BOTH, DUMP, PLAIN, POLICY, entry
 

@@ -11,18 +11,19 @@ from hypothesis import strategies as st
 
 from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.placement.capacity import check_change_fits, failover_shortages, shortages_without
 from fabfile.config.placement.outages import predict_drain, predict_outages
 from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth, maintenance_lines
 from fabfile.observe.doctor.diagnose import diagnose
 from fabfile.operations.hosts.checks import Removal, check_no_downtime
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.applications import environment_names
 from nexus_agents.protocol.capacity import ShortageReason
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.keys import APPLICATIONS
 from nexus_agents.protocol.spec import NetworkMode, Replicas, VolumeMount
+from tests.support.kv_views import kv_view
 from tests.support.refusals import refused
 from tests.support.samples.diagnostics import CLUSTER, WEB, make_diagnostics, status
 from tests.support.samples.workloads import HOSTS, running, sized
@@ -59,7 +60,9 @@ def test_doctor_names_the_environments_that_block_a_failover(size: int, is_block
 
 def test_environments_are_read_from_the_applications_records() -> None:
     records = {"shop": ApplicationRecord(), "shop-pr": ApplicationRecord(environment="pr"), "corrupt": 1}
-    assert environment_names({APPLICATIONS + app: to_data(record) for app, record in records.items()}) == {"shop-pr"}
+    assert environment_names(kv_view({APPLICATIONS + app: to_data(record) for app, record in records.items()})) == {
+        "shop-pr"
+    }
 
 
 def test_failover_needs_the_architecture() -> None:

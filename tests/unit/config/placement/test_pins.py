@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 
 from fabfile.common.errors import InputError
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Service, Services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.config.placement.capacity import Workload
 from fabfile.config.placement.pins import PinInputs, with_pins
 from fabfile.operations.services.changes import with_replicas
 from fabfile.storage.volumes.risks import DataState, find_data_risks
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
 from nexus_agents.protocol.spec import Replicas, Schedule, VolumeMount

@@ -12,12 +12,12 @@ from fabfile.config.model.application import desired_application, diff_settings
 from fabfile.config.model.backups import backup_policies
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.postgres import RECIPE, Layout, PostgresSettings, find_databases
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.config.services.parser import parse_services
 from fabfile.config.services.warnings import find_backup_warnings, find_service_warnings
 from fabfile.storage.postgres.expand import with_default_backups, with_layouts, with_recipes
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.samples.cluster import as_published, make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", w1="worker", w2="worker")

@@ -64,6 +64,6 @@ def test_worker_token_can_send_alerts_but_not_silence_them() -> None:
     worker = token_rules("alerts/w1", ["m1"])
     assert [key for key, rule in worker["key_prefix"].items() if rule == {"policy": "write"}] == [keys.ALERT_OUTBOX]
     assert set(worker["key_prefix"]) == {keys.ALERT_OUTBOX, keys.SILENCES, keys.HOST_REQUESTS}
-    assert worker["key"] == {keys.host_facts_key("w1"): {"policy": "write"}, keys.ALERT_HEARTBEAT: {"policy": "read"}}
+    assert worker["key"] == {keys.HOST_FACTS.of("w1"): {"policy": "write"}, keys.ALERT_HEARTBEAT: {"policy": "read"}}
     manager = token_rules("alerts/m1", ["m1"])["key_prefix"]
     assert manager[keys.SILENCES] == manager[keys.ROOT] == {"policy": "read"}

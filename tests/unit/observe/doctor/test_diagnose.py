@@ -30,7 +30,7 @@ from fabfile.session.ssh.fleet import Fleet
 from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.jobs import JobResult, PastRun
-from nexus_agents.protocol.keys import BACKUP_POLICIES, drill_record_key
+from nexus_agents.protocol.keys import BACKUP_POLICIES, DRILL_RECORDS
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -470,7 +470,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (backups(failing_values(NOW)), "restore drill", "broken", "the restore drill of volume data failed"),
     (backups(failing_values(NOW)), "snapshot upload", "broken", "the backup of the cluster state to nearby failed"),
     (
-        backups({BACKUP_POLICIES: policies(NOW, drill_every=None), drill_record_key("data"): None}),
+        backups({BACKUP_POLICIES: policies(NOW, drill_every=None), DRILL_RECORDS.of("data"): None}),
         "proven restore",
         "risk",
         "volumes without a proven restore in the last month: data",

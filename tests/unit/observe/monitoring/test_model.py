@@ -8,6 +8,7 @@ from fabfile.observe.monitoring.model import build_test_notification, parse_aler
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import AlertState, Condition, Incident, Notification, Silence
 from nexus_agents.protocol.codec import to_data
+from tests.support.kv_views import kv_view
 
 DEAD = Condition(id="host_dead:w1", rule="host_dead", text="w1 is dead", host="w1")
 
@@ -31,7 +32,7 @@ def test_alert_state_lists_open_alerts_sent_and_active_silences() -> None:
         f"{keys.SILENCES}disk.all": Silence(until=50, rule="disk"),
         f"{keys.SILENCES}all.all": Silence(until=10),
     }
-    state = parse_alert_state(to_data(values), now=20)
+    state = parse_alert_state(kv_view(to_data(values)), now=20)
     assert [(o.text, o.notified_at) for o in state.open] == [("w1 is dead", 15.0)]
     assert [(m.sent, m.pending_channels, m.failed) for m in state.sent] == [
         ({"slack": "m1"}, ("email",), {"m1": "email: no answer"})
@@ -41,4 +42,6 @@ def test_alert_state_lists_open_alerts_sent_and_active_silences() -> None:
 
 def test_corrupt_alert_state_is_tolerated() -> None:
     for value in (None, [], "x", {"incidents": [1], "pending_channels": 5}):
-        assert parse_alert_state({keys.ALERT_STATE: value, f"{keys.ALERT_OUTBOX}1": value, f"{keys.SILENCES}x": value}, 0)
+        assert parse_alert_state(
+            kv_view({keys.ALERT_STATE: value, f"{keys.ALERT_OUTBOX}1": value, f"{keys.SILENCES}x": value}), 0
+        )

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.onboarding.init import join
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER
 

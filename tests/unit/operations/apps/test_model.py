@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from fabfile.config.model.application import ApplicationState
-from fabfile.config.model.record import ApplicationRecord, Commit
 from fabfile.health.services import ServiceHealth, ServicesHealth
 from fabfile.operations.apps.model import COLUMNS, ApplicationSummary
+from nexus_agents.protocol.application_record import ApplicationRecord, Commit
 from tests.support.samples.plans import application_plan, parse_application
 
 

@@ -10,7 +10,6 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Services
 from fabfile.deploy.container_data import replaced_specs
 from fabfile.deploy.delivery.release import Release
@@ -19,6 +18,7 @@ from fabfile.deploy.plan.model import Supply
 from fabfile.operations.apps import operations
 from fabfile.session.workspace.vault.service_secrets import set_secret
 from fabfile.storage.volumes.model import VolumeDirectory, VolumeSurvey
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.plans import no_databases, parse_application, published_applications

@@ -143,5 +143,5 @@ def test_restore_changes_list_a_service_whose_replicas_change() -> None:
 
 def test_invalid_report_time_cannot_block_a_restore() -> None:
     times = (b"100", b"1e300", b"Infinity", b"9" * 400)
-    reports = [key(keys.report_key(f"w{n}"), b'{"at": %b}' % at) for n, at in enumerate(times)]
+    reports = [key(keys.REPORTS.of(f"w{n}"), b'{"at": %b}' % at) for n, at in enumerate(times)]
     assert snapshot_time(snapshot(9, *reports).values) == 100

@@ -24,13 +24,14 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode, from_data, to_data
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import VolumeMount
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_route, make_spec
 from tests.support.samples.plans import parse_application, published_applications
 from tests.unit.config.test_backups import BOTH, entry
 
-ASSIGNMENT_KEY = keys.assignment_key("w1")
-VOLUME_KEY = keys.volume_key("data")
-VOLUME_MARKER_KEY = keys.volume_marker_key("w1", "data")
+ASSIGNMENT_KEY = keys.ASSIGNMENTS.of("w1")
+VOLUME_KEY = keys.VOLUMES.of("data")
+VOLUME_MARKER_KEY = keys.VOLUME_MARKERS.of("w1", "data")
 DB = make_spec("db", volumes=(VolumeMount(source="data", target="/d"), VolumeMount(source="/srv", target="/srv")))
 
 
@@ -40,7 +41,7 @@ def encoded(entries: Mapping[str, object]) -> dict[str, bytes]:
 
 
 def merged(current: Mapping[str, bytes], old: Mapping[str, bytes], **hosts: HostDiskState) -> dict[str, Any]:
-    return {key: json.loads(value) for key, value in merge_keys(current, old, hosts).items()}
+    return {key: json.loads(value) for key, value in merge_keys(kv_view(current), kv_view(old), hosts).items()}
 
 
 def test_desired_state_is_restored_and_runtime_state_is_kept() -> None:
@@ -51,9 +52,9 @@ def test_desired_state_is_restored_and_runtime_state_is_kept() -> None:
             "mine": "new",
             "added": "new",
             keys.EPOCH: 9,
-            keys.volume_key("data"): "w2",
-            keys.assignment_key("w1"): {"epoch": 9},
-            keys.drain_key("w3"): "new",
+            keys.VOLUMES.of("data"): "w2",
+            keys.ASSIGNMENTS.of("w1"): {"epoch": 9},
+            keys.DRAINS.of("w3"): "new",
         }
     )
     old = encoded(
@@ -62,9 +63,9 @@ def test_desired_state_is_restored_and_runtime_state_is_kept() -> None:
             "mine": "old",
             "gone": "old",
             keys.EPOCH: 3,
-            keys.volume_key("data"): "w1",
-            keys.assignment_key("w1"): {"epoch": 3},
-            keys.report_key("w1"): {"epoch": 3},
+            keys.VOLUMES.of("data"): "w1",
+            keys.ASSIGNMENTS.of("w1"): {"epoch": 3},
+            keys.REPORTS.of("w1"): {"epoch": 3},
         }
     )
     assert merged(current, old) == {
@@ -74,7 +75,7 @@ def test_desired_state_is_restored_and_runtime_state_is_kept() -> None:
         keys.EPOCH: 9 + RESTORE_EPOCH_GAP,
         VOLUME_KEY: "w2",
         ASSIGNMENT_KEY: {"epoch": 9},
-        keys.drain_key("w3"): "new",
+        keys.DRAINS.of("w3"): "new",
     }
 
 
@@ -96,26 +97,29 @@ def test_primary_lock_and_promotion_request_are_cleared() -> None:
 def test_next_epoch_exceeds_every_known_epoch(current: int, old: int, hosts: Mapping[str, int], epoch: int) -> None:
     """The gap allows for epochs that no reachable host has seen."""
     disks = {host: HostDiskState(seen) for host, seen in hosts.items()}
-    assert next_epoch(encoded({keys.EPOCH: current}), encoded({keys.EPOCH: old}), disks) == epoch + RESTORE_EPOCH_GAP
+    assert (
+        next_epoch(kv_view(encoded({keys.EPOCH: current})), kv_view(encoded({keys.EPOCH: old})), disks)
+        == epoch + RESTORE_EPOCH_GAP
+    )
 
 
 def test_invalid_epochs_are_ignored() -> None:
     """The keys may have been edited manually."""
-    old = encoded({keys.EPOCH: "x", keys.report_key("w1"): [1]})
-    assert next_epoch({keys.EPOCH: b"\xff"}, old, {"w1": HostDiskState(10**9)}) == RESTORE_EPOCH_GAP
+    old = encoded({keys.EPOCH: "x", keys.REPORTS.of("w1"): [1]})
+    assert next_epoch(kv_view({keys.EPOCH: b"\xff"}), kv_view(old), {"w1": HostDiskState(10**9)}) == RESTORE_EPOCH_GAP
 
 
 def test_worker_cannot_choose_the_epoch() -> None:
     """Neither its report nor the assignment on its disk can inflate it."""
-    current = encoded({keys.EPOCH: 7, keys.report_key("w1"): {"epoch": 500_000}})
+    current = encoded({keys.EPOCH: 7, keys.REPORTS.of("w1"): {"epoch": 500_000}})
     hosts = {"w1": HostDiskState(10**9 - 1), "w2": HostDiskState(9)}
-    assert next_epoch(current, {}, hosts) == 9 + RESTORE_EPOCH_GAP
+    assert next_epoch(kv_view(current), kv_view({}), hosts) == 9 + RESTORE_EPOCH_GAP
     assert initial_epoch(hosts, ["m1"]) == 9 + NEW_MANAGERS_EPOCH_GAP
 
 
 def test_new_managers_recover_assignments_from_workers() -> None:
     """A worker keeps its services, and the volumes that no record places elsewhere."""
-    old = encoded({keys.EPOCH: 3, keys.volume_key("else"): {"host": "w2", "hold": 1}})
+    old = encoded({keys.EPOCH: 3, keys.VOLUMES.of("else"): {"host": "w2", "hold": 1}})
     result = merged(encoded({keys.EPOCH: 1}), old, w1=HostDiskState(7, {"db": DB}), m1=HostDiskState(7))
     epoch = 7 + RESTORE_EPOCH_GAP
     assert result == {
@@ -124,7 +128,7 @@ def test_new_managers_recover_assignments_from_workers() -> None:
         VOLUME_KEY: {"host": "w1", "hold": None},
         VOLUME_MARKER_KEY: True,
         keys.DESIRED_SERVICES: {"services": {"db": {"app": "default"}}},
-        keys.volume_key("else"): {"host": "w2", "hold": None},
+        keys.VOLUMES.of("else"): {"host": "w2", "hold": None},
     }
 
 
@@ -151,10 +155,10 @@ def test_snapshot_that_matches_the_hosts_is_published() -> None:
 def test_host_disk_cannot_change_what_other_hosts_run(host: HostDiskState) -> None:
     """The difference may be forged or newer than the snapshot, so neither version is published, also on a second run."""
     hosts = {"w1": HostDiskState(7, {"db": DB}), "w2": host}
-    first = merge_keys({}, SNAPSHOT, hosts)
-    for result in (first, merge_keys(first, SNAPSHOT, hosts)):
-        assert not parse_published(result).services
-        assert {key for key, value in result.items() if b"root" in value} <= {keys.assignment_key("w2")}
+    first = merge_keys(kv_view({}), kv_view(SNAPSHOT), hosts)
+    for result in (first, merge_keys(kv_view(first), kv_view(SNAPSHOT), hosts)):
+        assert not parse_published(kv_view(result)).services
+        assert {key for key, value in result.items() if b"root" in value} <= {keys.ASSIGNMENTS.of("w2")}
         assert json.loads(result[ASSIGNMENT_KEY])["services"] == {"db": to_data(DB)}
 
 
@@ -174,14 +178,16 @@ def test_each_application_is_restored_on_its_own(change: str) -> None:
         "b2": HostDiskState(routes=served if agree else ()),
     }
     balancers = {f"b{n}": ClusterHost(address=f"10.9.{n}.1", roles=("loadbalancer",)) for n in (1, 2)}
-    first = merge_keys(encoded({keys.DESIRED_HOSTS: DesiredHosts(range="10.9.0.0/16", hosts=balancers)}), old, hosts)
-    for result in (first, merge_keys(first, old, hosts)):
-        published = parse_published(result)
-        assert published.services == application_in(parse_published(old), "blog").specs
+    first = merge_keys(
+        kv_view(encoded({keys.DESIRED_HOSTS: DesiredHosts(range="10.9.0.0/16", hosts=balancers)})), kv_view(old), hosts
+    )
+    for result in (first, merge_keys(kv_view(first), kv_view(old), hosts)):
+        published = parse_published(kv_view(result))
+        assert published.services == application_in(parse_published(kv_view(old)), "blog").specs
         assert published.unreadable == {name: app for app, name in names if app == "shop"}
         assert (keys.ROUTES in result) == agree
         assert (published if agree else with_served_routes(published, served)).routes == served
-    assert parse_published(merge_keys(old, old, hosts)).services == specs
+    assert parse_published(kv_view(merge_keys(kv_view(old), kv_view(old), hosts))).services == specs
 
 
 @pytest.mark.parametrize(
@@ -192,11 +198,11 @@ def test_each_application_is_restored_on_its_own(change: str) -> None:
 def test_worker_cannot_take_over_a_volume(
     recorded: str | None, w2: dict[str, Any], expected_host: str, running: bool
 ) -> None:
-    record = encoded({keys.volume_key("data"): {"host": recorded, "hold": None}}) if recorded else {}
+    record = encoded({keys.VOLUMES.of("data"): {"host": recorded, "hold": None}}) if recorded else {}
     current = {**SNAPSHOT, **record} if running else {}
-    result = merge_keys(current, record, {"w1": HostDiskState(9, {"db": DB}), "w2": HostDiskState(7, w2)})
+    result = merge_keys(kv_view(current), kv_view(record), {"w1": HostDiskState(9, {"db": DB}), "w2": HostDiskState(7, w2)})
     assert json.loads(result[VOLUME_KEY])["host"] == expected_host
-    assert disputed_volumes(result) == ([] if expected_host else ["data"])
+    assert disputed_volumes(kv_view(result)) == ([] if expected_host else ["data"])
 
 
 @pytest.mark.parametrize(("zone", "expected_host"), [("private", "w1"), ("public", "")])
@@ -230,7 +236,7 @@ def test_specs_that_would_crash_the_primary_are_dropped(override: dict[str, Any]
 def test_drain_is_restored_only_on_new_managers() -> None:
     """New managers must not refill a drained host. On a running cluster, a missing key means that the drain has ended."""
     old = encoded(
-        {keys.drain_key("w3"): {"reason": "disk replacement"}, keys.ROLLING_OPERATIONS + "reboot": {"hosts": {"w3": {}}}}
+        {keys.DRAINS.of("w3"): {"reason": "disk replacement"}, keys.ROLLING_OPERATIONS + "reboot": {"hosts": {"w3": {}}}}
     )
     assert merged({}, old) == {**{key: json.loads(value) for key, value in old.items()}, keys.EPOCH: RESTORE_EPOCH_GAP}
     assert merged(encoded({keys.DESIRED_SERVICES: {}}), old) == {keys.EPOCH: RESTORE_EPOCH_GAP}
@@ -247,7 +253,7 @@ def test_snapshot_audit_records_do_not_overwrite_current_ones() -> None:
 
 def test_current_assignment_wins_over_the_workers_disk() -> None:
     """The worker may not have received its newest assignment yet."""
-    current = encoded({keys.EPOCH: 8, keys.assignment_key("w1"): {"epoch": 8, "services": {}}})
+    current = encoded({keys.EPOCH: 8, keys.ASSIGNMENTS.of("w1"): {"epoch": 8, "services": {}}})
     assert merged(current, {}, w1=HostDiskState(7, {"db": DB})) == {
         keys.EPOCH: 8 + RESTORE_EPOCH_GAP,
         ASSIGNMENT_KEY: {"epoch": 8, "services": {}},
@@ -269,7 +275,7 @@ def test_running_release_command_is_neither_aborted_nor_restored(
     current: str | None, old: str, expected: str | None
 ) -> None:
     """A finished record belongs to the restored version. A running one in the snapshot must not restart the command."""
-    key = keys.release_key("api")
+    key = keys.RELEASES.of("api")
     stores = [
         {key: json.dumps({"state": state, "of": source}).encode()} if state else {}
         for state, source in ((current, "current"), (old, "old"))
@@ -288,21 +294,21 @@ def test_new_managers_start_from_the_workers_epoch() -> None:
 def test_workers_are_orphaned_if_consul_has_no_state() -> None:
     """They run services, but Consul has neither their assignments nor any published services."""
     hosts = {"w1": HostDiskState(7, {"db": DB}), "w2": HostDiskState(7, {}), "m1": HostDiskState(9)}
-    assert find_orphaned_workers({}, hosts) == ["w1"]
-    assert find_orphaned_workers(encoded({keys.DESIRED_SERVICES: {}}), hosts) == []
-    assert find_orphaned_workers(encoded({keys.assignment_key("w1"): {"epoch": 107, "services": {}}}), hosts) == []
+    assert find_orphaned_workers(kv_view({}), hosts) == ["w1"]
+    assert find_orphaned_workers(kv_view(encoded({keys.DESIRED_SERVICES: {}})), hosts) == []
+    assert find_orphaned_workers(kv_view(encoded({keys.ASSIGNMENTS.of("w1"): {"epoch": 107, "services": {}}})), hosts) == []
 
 
 def test_service_files_of_the_snapshot_and_of_the_running_versions_are_kept() -> None:
     current, old = {"nexus-files/shop/new/0": b"1"}, {"nexus-files/shop/old/0": b"2"}
-    assert merge_keys(current, old, {}).items() >= (current | old).items()
+    assert merge_keys(kv_view(current), kv_view(old), {}).items() >= (current | old).items()
 
 
 def test_registry_login_and_its_digest_are_restored_together_unless_there_is_a_current_one() -> None:
     names = (f"{keys.SERVICE_FILES}shop/r.test.login/0", f"{keys.LOGINS}shop/r.test.login")
     old, rotated = dict.fromkeys(names, b'"old"'), dict.fromkeys(names, b'"new"')
-    assert merge_keys({}, old, {}).items() >= old.items()
-    assert merge_keys(rotated, old, {}).items() >= rotated.items()
+    assert merge_keys(kv_view({}), kv_view(old), {}).items() >= old.items()
+    assert merge_keys(kv_view(rotated), kv_view(old), {}).items() >= rotated.items()
 
 
 def test_restored_application_gets_its_backup_policies_back() -> None:

@@ -34,7 +34,7 @@ class FakeCluster:
     def probe(self) -> tuple[dict[str, object], list[HostError]]:
         return {}, self.errors
 
-    def read(self, _key: str, _type: object) -> Pause | None:
+    def read(self, _key: str) -> Pause | None:
         return self.query((), lambda _: self.pause)  # type: ignore[no-any-return]
 
     def put(self, _key: str, pause: Pause | None) -> None:

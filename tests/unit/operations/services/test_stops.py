@@ -9,7 +9,6 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.config.model.application import application_in, with_application
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.config.placement.capacity import Workload
 from fabfile.deploy.delivery.release import Release
@@ -24,10 +23,12 @@ from fabfile.operations.services.one_off import choose_worker
 from fabfile.session.consul_client.kv import Delete
 from fabfile.session.consul_client.published_services import parse_published
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, VolumeMount
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.network_services import HOSTS
@@ -85,7 +86,9 @@ def stored(published: Published) -> dict[str, bytes]:
 
 @pytest.mark.parametrize(("current", "snapshot"), [(OPEN, CLOSED), (CLOSED, OPEN), (None, CLOSED)])
 def test_restore_keeps_the_current_overrides_except_on_new_managers(current: Published | None, snapshot: Published) -> None:
-    restored = parse_published(merge_keys(stored(current) if current else {}, stored(snapshot), {}))
+    restored = parse_published(
+        kv_view(merge_keys(kv_view(stored(current) if current else {}), kv_view(stored(snapshot)), {}))
+    )
     assert restored == (current or snapshot)
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
-from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.session.console import names
 from fabfile.session.console.names import NameScope, project_app, spell_name
+from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.samples.cluster import CLUSTER
 
 OWNERS = {

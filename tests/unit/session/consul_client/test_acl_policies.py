@@ -244,13 +244,13 @@ def test_unknown_token_kind_has_no_rules(name: str) -> None:
         (keys.PRIMARY_LOCK, "deny"),
         (keys.ROOT, "deny"),
         (keys.ROUTING + "web", "deny"),
-        (keys.assignments_prefix("w2") + "web", "deny"),
+        (keys.ASSIGNMENTS.prefix("w2") + "web", "deny"),
         (keys.ASSIGNMENTS + "w1", "deny"),
-        (keys.assignments_prefix("w11") + "web", "deny"),
-        (keys.reports_prefix("w2") + "web", "deny"),
+        (keys.ASSIGNMENTS.prefix("w11") + "web", "deny"),
+        (keys.REPORTS.prefix("w2") + "web", "deny"),
         ("other", "deny"),
-        (keys.assignments_prefix("w1") + "web", "read"),
-        (keys.reports_prefix("w1") + "web", "write"),
+        (keys.ASSIGNMENTS.prefix("w1") + "web", "read"),
+        (keys.REPORTS.prefix("w1") + "web", "write"),
     ],
 )
 def test_worker_accesses_only_its_own_assignment_and_report(key: str, expected: str) -> None:
@@ -262,7 +262,7 @@ def test_worker_has_an_explicit_deny_rule() -> None:
     assert rules("worker/w1")["key_prefix"][keys.ROOT] == {"policy": "deny"}
 
 
-@pytest.mark.parametrize("key", [keys.PRIMARY_LOCK, keys.assignments_prefix("w1") + "web", keys.ROUTING + "web"])
+@pytest.mark.parametrize("key", [keys.PRIMARY_LOCK, keys.ASSIGNMENTS.prefix("w1") + "web", keys.ROUTING + "web"])
 def test_only_orchestrators_write_cluster_state(key: str) -> None:
     writers = {g.name for g in DESIRED.tokens if access("key", key, rules(g.name)) == "write"}
     assert writers == {"orchestrator/m1", "orchestrator/mw1", "orchestrator/all1"}
@@ -309,7 +309,7 @@ def test_only_snapshot_tokens_of_managers_have_acl_access() -> None:
 def test_balancer_reads_routes_but_no_assignments() -> None:
     granted_rules = rules("balancer/lb1")
     assert access("key", keys.ROUTING + "web", granted_rules) == "read"
-    assert {access("key", k, granted_rules) for k in (keys.PRIMARY_LOCK, keys.assignments_prefix("w1") + "web", "x")} == {
+    assert {access("key", k, granted_rules) for k in (keys.PRIMARY_LOCK, keys.ASSIGNMENTS.prefix("w1") + "web", "x")} == {
         "deny"
     }
 
@@ -318,9 +318,9 @@ def test_metrics_token_accesses_only_its_own_history_and_agent() -> None:
     """The metrics agent is unprivileged on the host, and its token must be too."""
     granted_rules = rules("metrics/w1")
     probed = (
-        keys.metrics_key("w1"),
-        keys.metrics_key("w11"),
-        keys.metrics_key("w1") + "/x",
+        keys.METRICS.of("w1"),
+        keys.METRICS.of("w11"),
+        keys.METRICS.of("w1") + "/x",
         keys.PRIMARY_LOCK,
         keys.DESIRED_SERVICES,
     )

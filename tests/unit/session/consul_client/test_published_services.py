@@ -230,7 +230,7 @@ def test_corrupt_spec_does_not_hide_other_services_or_volumes(damage: Any) -> No
     desired = services(WEB, service("db"))
     value = to_data(desired_services(desired))
     value["services"]["db"] = value["services"]["db"] | damage if isinstance(damage, dict) else damage
-    published = read({keys.DESIRED_SERVICES: value, keys.volume_key("data"): VolumePlacement(host="w1")})
+    published = read({keys.DESIRED_SERVICES: value, keys.VOLUMES.of("data"): VolumePlacement(host="w1")})
     assert published == Published(
         services={"web": WEB.spec()}, routes=(), volume_hosts={"data": "w1"}, unreadable={"db": "default"}
     )
@@ -243,7 +243,7 @@ def test_corrupt_anonymous_volumes_do_not_hide_services_or_volumes() -> None:
     db = service("db", volumes=(VolumeMount(source="data", target="/x"),))
     stored = {
         keys.DESIRED_SERVICES: desired_services(services(replace(db, image="db:1", command=None))),
-        keys.volume_key("data"): VolumePlacement(host="w1"),
+        keys.VOLUMES.of("data"): VolumePlacement(host="w1"),
         keys.ANONYMOUS_VOLUMES: b"no json",
     }
     published = read(stored)

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.config.model.record import Ancestry, Commit
+from fabfile.config.model.ancestry import Ancestry
 from fabfile.session.workspace.git import compare_commits, read_commit, read_label
+from nexus_agents.protocol.application_record import Commit
 
 
 @pytest.fixture(autouse=True)

@@ -258,7 +258,7 @@ ONE, THREE = (database(layout, volumes=["db-data:/var/lib/postgresql/data"]) for
     ],
 )
 def test_data_risks_see_one_database(before: Services, after: Services, expected: list[str]) -> None:
-    values = {**stored(before), keys.volume_key("db-data"): encode(VolumePlacement(host="w1"))}
+    values = {**stored(before), keys.VOLUMES.of("db-data"): encode(VolumePlacement(host="w1"))}
     assert list(risks(values, after)) == expected
 
 

@@ -28,6 +28,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, ServiceSpec, VolumeMount
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
 
@@ -234,7 +235,7 @@ def test_placement_survives_encoding_round_trip() -> None:
         Placement("data", "w1", "why", 12.5, 3),
         Placement("data", "w1", None, 0, 3),
     ):
-        assert parse_placement(keys.volume_key("data"), encode(placement.value()), 3) == placement
+        assert parse_placement("data", stored_placement(placement.value()), 3) == placement
 
 
 @pytest.mark.parametrize(
@@ -242,7 +243,7 @@ def test_placement_survives_encoding_round_trip() -> None:
 )
 def test_corrupt_placement_is_treated_as_unknown_host(value: Any) -> None:
     """Listing, adopting, restoring and removing still work. A move to another host or a backup is refused."""
-    placement = parse_placement(keys.volume_key("data"), value, 7)
+    placement = parse_placement("data", stored_placement(value.encode() if isinstance(value, str) else value), 7)
     assert placement == Placement("data", "", index=7)
     surveyed = survey(placements={"data": placement, "other": Placement("other", "w1")})
     assert {s.name: s.ok for s in list_volume_states(surveyed) if s.host == "?"} == {"data": False}
@@ -296,3 +297,7 @@ def test_wait_uses_start_period_of_volume_users() -> None:
     slow = spec("db", "data", check=HealthCheck(kind=CheckKind.TTL, start_period=600.0))
     assert survey(specs=(DB, slow)).start_period("data") == 600
     assert (survey().start_period("data"), survey(specs=(slow,)).start_period("other")) == (0, 0)
+
+
+def stored_placement(value: object) -> Any:
+    return kv_view({keys.VOLUMES.of("data"): value}).all(keys.VOLUMES)["data"]

@@ -30,6 +30,7 @@ from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import DesiredServices, VolumeMount
 from nexus_agents.protocol.volumes import RENAMING, VolumePlacement
+from tests.support.kv_views import kv_view
 from tests.support.refusals import refused
 
 COMMAND = "volume.rename data notes"
@@ -53,13 +54,13 @@ def deployed(volume: str) -> dict[str, object]:
     current, previous = service(volume), service(volume, version="1").spec()
     policy = BackupPolicy(service="db", every=60, keep=600, destinations=("nearby",))
     return published(current) | {
-        keys.previous_version_key("db"): previous,
-        keys.approved_version_key("db"): current.spec(),
-        keys.rollout_key("db"): Rollout(revision=current.revision, state=RolloutState.REVERTED, previous=previous),
-        keys.release_key("db"): ReleaseRecord(revision=current.revision, state=ReleaseState.DONE),
+        keys.PREVIOUS_VERSIONS.of("db"): previous,
+        keys.APPROVED_VERSIONS.of("db"): current.spec(),
+        keys.ROLLOUTS.of("db"): Rollout(revision=current.revision, state=RolloutState.REVERTED, previous=previous),
+        keys.RELEASES.of("db"): ReleaseRecord(revision=current.revision, state=ReleaseState.DONE),
         keys.BACKUP_POLICIES: BackupPolicies(volumes={volume: policy}),
-        keys.volume_key(volume): VolumePlacement(host="w1", fenced=("w9",)),
-        keys.volume_marker_key("w1", volume): True,
+        keys.VOLUMES.of(volume): VolumePlacement(host="w1", fenced=("w9",)),
+        keys.VOLUME_MARKERS.of("w1", volume): True,
     }
 
 
@@ -69,12 +70,12 @@ def encoded(records: dict[str, object]) -> dict[str, bytes]:
 
 def test_rename_reads_every_record_that_it_needs() -> None:
     backups = {
-        keys.repository_status_key("data", "nearby"): RepositoryStatus(),
-        keys.drill_record_key("data"): DrillRecord(),
+        keys.REPOSITORY_STATUS.of("data", "nearby"): RepositoryStatus(),
+        keys.DRILL_RECORDS.of("data"): DrillRecord(),
     }
     values, prefixes = encoded(deployed("data") | backups), record_prefixes("data", "notes")
-    records = renamed_records(values, "data", "notes")
-    assert renamed_records({k: v for k, v in values.items() if k.startswith(prefixes)}, "data", "notes") == records
+    records = renamed_records(kv_view(values), "data", "notes")
+    assert renamed_records(kv_view({k: v for k, v in values.items() if k.startswith(prefixes)}), "data", "notes") == records
     assert all(key.startswith(prefixes) for key in records)
 
 
@@ -82,13 +83,13 @@ def test_rolled_back_version_stays_rejected() -> None:
     def rolled_back(volume: str) -> dict[str, object]:
         rejected = service(volume)
         active = build_rollback_spec(rejected.spec(), service(volume, version="1").spec())
-        return published(replace(rejected, rollback_spec=active)) | {keys.previous_version_key("db"): rejected.spec()}
+        return published(replace(rejected, rollback_spec=active)) | {keys.PREVIOUS_VERSIONS.of("db"): rejected.spec()}
 
     values = encoded(rolled_back("data"))
-    assert renamed_records(values, "data", "notes") == rolled_back("notes")
-    del values[keys.previous_version_key("db")]
+    assert renamed_records(kv_view(values), "data", "notes") == rolled_back("notes")
+    del values[keys.PREVIOUS_VERSIONS.of("db")]
     with refused(Refusal.UNFINISHED_OPERATION):
-        renamed_records(values, "data", "notes")
+        renamed_records(kv_view(values), "data", "notes")
 
 
 @pytest.mark.parametrize(
@@ -106,15 +107,19 @@ def test_rolled_back_version_stays_rejected() -> None:
         ({"directories": ()}, {}, Refusal.VOLUME_DATA_MISSING),
         ({"dead": frozenset({"w1"})}, {}, Refusal.HOST_UNREACHABLE),
         ({"placements": {"data": replace(SOURCE, hold="a move")}}, {}, Refusal.UNFINISHED_OPERATION),
-        ({}, {keys.release_key("db"): ReleaseRecord(state=ReleaseState.RUNNING)}, Refusal.UNFINISHED_OPERATION),
+        ({}, {keys.RELEASES.of("db"): ReleaseRecord(state=ReleaseState.RUNNING)}, Refusal.UNFINISHED_OPERATION),
         ({}, published(service("data", shared=True)), Refusal.VOLUME_SHARED),
-        ({}, {keys.repository_status_key("data", "nearby"): SHRUNK}, Refusal.VOLUME_BACKUP_SUSPECT),
+        ({}, {keys.REPOSITORY_STATUS.of("data", "nearby"): SHRUNK}, Refusal.VOLUME_BACKUP_SUSPECT),
     ],
 )
 def test_unsafe_rename_is_refused(changes: dict[str, Any], records: dict[str, object], reason: Refusal) -> None:
     with refused(reason):
         plan_rename(
-            replace(SURVEY, **changes), encoded(deployed("data") | records), old="data", new="notes", command=COMMAND
+            replace(SURVEY, **changes),
+            kv_view(encoded(deployed("data") | records)),
+            old="data",
+            new="notes",
+            command=COMMAND,
         )
 
 
@@ -124,9 +129,9 @@ def test_volume_in_use_stays_in_its_application() -> None:
     values = encoded({keys.DESIRED_SERVICES: DesiredServices(services={spec.name: spec})})
     for new in ("notes", "blog_data", "shop-staging_data"):
         with pytest.raises(InputError):
-            plan_rename(survey, values, old="shop_data", new=new, command=COMMAND)
-        assert plan_rename(survey, {}, old="shop_data", new=new, command=COMMAND)
-    assert plan_rename(survey, values, old="shop_data", new="shop_notes", command=COMMAND)
+            plan_rename(survey, kv_view(values), old="shop_data", new=new, command=COMMAND)
+        assert plan_rename(survey, kv_view({}), old="shop_data", new=new, command=COMMAND)
+    assert plan_rename(survey, kv_view(values), old="shop_data", new="shop_notes", command=COMMAND)
 
 
 @pytest.mark.parametrize(
@@ -138,8 +143,8 @@ def test_volume_in_use_stays_in_its_application() -> None:
     ],
 )
 def test_rename_neither_reopens_nor_hides_findings(status: RepositoryStatus, inherited: RepositoryStatus) -> None:
-    values = encoded(deployed("data") | {keys.repository_status_key("data", "nearby"): status})
-    assert renamed_records(values, "data", "notes")[keys.repository_status_key("notes", "nearby")] == inherited
+    values = encoded(deployed("data") | {keys.REPOSITORY_STATUS.of("data", "nearby"): status})
+    assert renamed_records(kv_view(values), "data", "notes")[keys.REPOSITORY_STATUS.of("notes", "nearby")] == inherited
 
 
 def test_histories_of_two_volumes_are_never_mixed() -> None:

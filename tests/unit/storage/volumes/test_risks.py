@@ -17,6 +17,7 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.volumes import VolumePlacement
+from tests.support.kv_views import kv_view
 from tests.support.samples.plans import parse_application, published_applications
 from tests.unit.config.test_backups import BOTH, POLICY, S3, cluster, entry, services
 from tests.unit.onboarding.importers.test_convert import import_services, parse_result
@@ -38,14 +39,14 @@ def stored(deployed: Services, inventory: Cluster = BOTH) -> dict[str, bytes]:
         keys.DESIRED_SERVICES: desired_services(deployed),
         keys.DESIRED_HOSTS: DesiredHosts(range="10.77.0.0/16", hosts=hosts),
         keys.BACKUP_POLICIES: published_applications(deployed, cluster=inventory).backups,
-        keys.assignment_key("w1"): Assignment(epoch=1, services=running),
-        **{keys.volume_key(v): VolumePlacement(host="w1") for s in deployed if not s.replicas.all for v in s.pinned_volumes},
+        keys.ASSIGNMENTS.of("w1"): Assignment(epoch=1, services=running),
+        **{keys.VOLUMES.of(v): VolumePlacement(host="w1") for s in deployed if not s.replicas.all for v in s.pinned_volumes},
     }
     return {key: encode(message) for key, message in messages.items()}
 
 
 def risks(values: dict[str, bytes], desired: Services, inventory: Cluster = BOTH) -> dict[str, DataRisk]:
-    current = parse_data_state(values)
+    current = parse_data_state(kv_view(values))
     after = with_cluster(current, inventory)
     after = with_services(after, inventory, desired) if desired.source else after
     return {risk.id: risk for risk in find_data_risks(current, after)}
@@ -157,18 +158,18 @@ def test_label_that_moves_to_another_host_leaves_a_host_path() -> None:
 
 def test_volume_without_a_record_has_no_data() -> None:
     values = stored(services(db=DB))
-    del values[keys.volume_key("data")]
+    del values[keys.VOLUMES.of("data")]
     assert not risks(values, services())
 
 
 def test_stopped_service_may_have_data_on_every_worker() -> None:
     values = stored(services(db=DB | {"replicas": 0}))
-    del values[keys.volume_key("data")]
+    del values[keys.VOLUMES.of("data")]
     assert list(risks(values, services())) == ["remove:db"]
     assert not risks(values, services(db=DB | {"replicas": "all"}))
 
 
-@pytest.mark.parametrize("key", [keys.volume_key("data"), keys.DESIRED_SERVICES])
+@pytest.mark.parametrize("key", [keys.VOLUMES.of("data"), keys.DESIRED_SERVICES])
 @pytest.mark.parametrize("value", [b"corrupt", json.dumps({"services": {"db": 1}}).encode()])
 def test_corrupt_record_hides_no_risk(key: str, value: bytes) -> None:
     assert list(risks(stored(services(db=DB)) | {key: value}, services())) == ["remove:db"]
@@ -198,7 +199,7 @@ def test_import_declares_the_sharing_of_a_compose_file() -> None:
 
 
 def test_host_path_that_exists_nowhere_has_no_data() -> None:
-    current = parse_data_state(stored(parse_application("", db=app(PATH))))
+    current = parse_data_state(kv_view(stored(parse_application("", db=app(PATH)))))
     after = with_services(current, BOTH, parse_application("", db=DB))
     assert find_data_risks(current, after)
     assert not find_data_risks(replace(current, absent_paths=frozenset({"/srv/a"})), after)

@@ -27,7 +27,7 @@ from nexus_agents.backups.manager.repository import PRUNE_DELAY, STALE_LOCK_AGE,
 from nexus_agents.backups.manager.retention import DAY, HOUR
 from nexus_agents.backups.manager.store import State, Store
 from nexus_agents.backups.restic import Restic
-from nexus_agents.common.consul import Consul, ConsulError, read_values
+from nexus_agents.common.consul import Consul, ConsulError, read_prefixes
 from nexus_agents.common.manager_client import ManagerError, RequestRefused
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.archive import summarize
@@ -114,7 +114,7 @@ class Cluster:
         hosts = {name: ClusterHost(address=address, roles=("worker",)) for name, address in addresses.items()}
         self.put(keys.DESIRED_HOSTS, DesiredHosts(range="127.0.0.0/16", hosts=hosts))
         self.put(keys.BACKUP_POLICIES, BackupPolicies(volumes={"data": POLICY}))
-        self.put(keys.volume_key("data"), VolumePlacement(host="w1"))
+        self.put(keys.VOLUMES.of("data"), VolumePlacement(host="w1"))
         self.elect("m1")
 
     def _create_token(self, kind: str) -> str:
@@ -147,7 +147,7 @@ class Cluster:
 
     @property
     def state(self) -> State:
-        return State(read_values(self.consul, keys.ROOT))
+        return State(read_prefixes(self.consul, keys.ROOT))
 
     def restic(self, volume: str = "data") -> Restic:
         return Restic(self.keyring.credentials("near", volume), binary=restic_binary())
@@ -179,7 +179,7 @@ class Cluster:
         request = RepositoryRequest(
             id=os.urandom(8).hex(), action=action, findings=self.state.status("data", "near").findings
         )
-        self.put(keys.repository_request_key("data", "near"), request)
+        self.put(keys.REPOSITORY_REQUESTS.of("data", "near"), request)
         status = self.check()
         assert (status.last_request_id, status.request_failure) == (request.id, None)
         return status
@@ -214,7 +214,7 @@ def test_a_standby_gives_the_key_only_to_the_holder(cluster: Cluster) -> None:
             fetch_credentials(worker, token, volume)
     with pytest.raises(ManagerError, match="unknown token"):
         fetch_credentials(worker, "guess", "data")
-    cluster.put(keys.volume_key("data"), VolumePlacement(host="w3"))
+    cluster.put(keys.VOLUMES.of("data"), VolumePlacement(host="w3"))
     for token in ("w1", "w3"):  # the former holder, and the new one's token from another address
         with pytest.raises(RequestRefused):
             fetch_credentials(worker, token, "data")
@@ -230,15 +230,15 @@ def test_the_agent_confirms_backups_assigns_drills_and_uploads_consul(cluster: C
 
     cluster.put(keys.DESIRED_SERVICES, DesiredServices(services={"db": make_spec("db")}))
     cluster.back_up()
-    cluster.put(keys.backup_report_key("w1", "data"), BackupReport(results={"near": BackupResult(at=cluster.now)}))
+    cluster.put(keys.BACKUP_REPORTS.of("w1", "data"), BackupReport(results={"near": BackupResult(at=cluster.now)}))
     wait_for(lambda: cluster.state.status("data", "near").newest and cluster.state.status(CONSUL, "near").newest)
     cluster.consul.put("/v1/catalog/register", {"Node": "w2", "Address": LOCAL, "Check": gossip})
-    cluster.put(keys.volume_key("other"), VolumePlacement(host="w2"))
+    cluster.put(keys.VOLUMES.of("other"), VolumePlacement(host="w2"))
     wait_for(lambda: ("w2", "data") in cluster.state.drills)
     wait_for(lambda: cluster.state.status(CONSUL, "near").count == 2)
     with (cluster.directory / "download").open("wb") as file:
         cluster.restic(CONSUL).dump("latest", CONSUL_FILE, file)
-    assert b'"w2"' in parse_snapshot(Path(file.name).read_bytes()).values[keys.volume_key("other")]
+    assert b'"w2"' in parse_snapshot(Path(file.name).read_bytes()).values.raw[keys.VOLUMES.of("other")]
     wait_for(lambda: reason(cluster.state.status(CONSUL, "down")) is FailureReason.UNREACHABLE)
 
 
@@ -247,11 +247,11 @@ def test_a_prune_waits_for_runs_and_locks_and_spares_the_proven_backup(cluster: 
     for _ in range(4):
         cluster.back_up(2 * HOUR)
     proven, _, *recent = cluster.restic().snapshots()
-    cluster.put(keys.drill_record_key("data"), DrillRecord(passed=DrillResult(host="w2", at=0, snapshot=proven)))
-    cluster.put(keys.backup_report_key("w1", "data"), BackupReport(running_since=cluster.now))
+    cluster.put(keys.DRILL_RECORDS.of("data"), DrillRecord(passed=DrillResult(host="w2", at=0, snapshot=proven)))
+    cluster.put(keys.BACKUP_REPORTS.of("w1", "data"), BackupReport(running_since=cluster.now))
     assert cluster.check().count == 4
 
-    cluster.put(keys.backup_report_key("w1", "data"), BackupReport())
+    cluster.put(keys.BACKUP_REPORTS.of("w1", "data"), BackupReport())
     locks, environment = cluster.storage / "volume-data/locks", cluster.keyring.credentials("near", "data").environment()
     killed = cluster.spawn(
         [str(restic_binary()), "--no-cache", "backup", "--stdin-from-command", "/bin/sleep", "600"], environment
@@ -305,7 +305,7 @@ def test_a_renamed_destination_keeps_its_findings_and_failed_drills(cluster: Clu
     shutil.rmtree(cluster.storage / "volume-data")
     assert kinds(cluster.check()) == [FindingKind.LOST]
     drill = DrillResult(host="w2", at=cluster.now, destination="near", failure=Failure())
-    cluster.put(keys.drill_record_key("data"), DrillRecord().with_result(drill))
+    cluster.put(keys.DRILL_RECORDS.of("data"), DrillRecord().with_result(drill))
     policy = replace(POLICY, destinations=("new",))
     cluster.put(keys.BACKUP_POLICIES, BackupPolicies(locations={"new": location}, volumes={"data": policy}))
     reconcile(Store(cluster.client, "m1"), cluster.now)
@@ -356,7 +356,7 @@ def test_a_successor_finishes_an_interrupted_prune(cluster: Cluster) -> None:
     cluster.back_up(2 * HOUR)
     ledger = Store(cluster.client, "m1").ledger("data", "near")
     assert ledger
-    cluster.put(keys.repository_ledger_key("data", "near"), replace(ledger, locked_by="m2", locked_at=cluster.now))
+    cluster.put(keys.REPOSITORY_LEDGERS.of("data", "near"), replace(ledger, locked_by="m2", locked_at=cluster.now))
     waits = (0, PRUNE_DELAY + 1, STALE_LOCK_AGE, PRUNE_DELAY + 1)
     assert [(status.count, status.failure) for status in map(cluster.check, waits)] == [(3, None)] * 3 + [(2, None)]
 
@@ -365,7 +365,7 @@ def test_a_former_primary_removes_its_lock_when_it_returns(cluster: Cluster) -> 
     cluster.check()
     ledger = Store(cluster.client, "m1").ledger("data", "near")
     assert ledger
-    cluster.put(keys.repository_ledger_key("data", "near"), replace(ledger, locked_by="m1", locked_at=cluster.now))
+    cluster.put(keys.REPOSITORY_LEDGERS.of("data", "near"), replace(ledger, locked_by="m1", locked_at=cluster.now))
     locks, credentials = cluster.storage / "volume-data/locks", cluster.keyring.credentials("near", "data", admin=True)
     os.mkfifo(cluster.directory / "blocked")  # `key passwd` takes the same exclusive lock as a prune, and waits here
     argv = [str(restic_binary()), "--no-cache", "key", "passwd", "--new-password-file=blocked"]

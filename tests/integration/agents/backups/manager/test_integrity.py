@@ -14,13 +14,14 @@ import pytest
 
 from nexus_agents.backups.errors import BackupError
 from nexus_agents.backups.manager import integrity
-from nexus_agents.backups.manager.integrity import Job, Outcome, Rotation
+from nexus_agents.backups.manager.integrity import Job, Outcome
 from nexus_agents.backups.manager.retention import DAY, HOUR
 from nexus_agents.backups.progress import Progress
 from nexus_agents.backups.restic import Restic
 from nexus_agents.backups.staging import download
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import CONSUL, BackupPolicies, FindingKind, RepositoryAction, SnapshotInfo, SnapshotKind
+from nexus_agents.protocol.ledgers import Rotation
 from nexus_agents.protocol.spec import DesiredServices
 from tests.integration.agents.backups.manager import test_agent
 from tests.integration.agents.backups.manager.test_agent import POLICY, Cluster, kinds
@@ -131,7 +132,7 @@ def test_damage_stops_prunes_and_outlives_the_primary_and_the_ledger(cluster: Cl
     cluster.settings = replace(cluster.settings, host="m2")
     status = cluster.check()
     assert (kinds(status), status.count) == ([FindingKind.DAMAGED], 4)
-    cluster.consul.transact([{"Verb": "delete", "Key": keys.repository_ledger_key("data", "near")}])
+    cluster.consul.transact([{"Verb": "delete", "Key": keys.REPOSITORY_LEDGERS.of("data", "near")}])
     assert cluster.check(DAY).findings == status.findings
 
 

@@ -32,7 +32,7 @@ from nexus_agents.protocol.hosts import Drain, Pause
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import DesiredServices
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
-from tests.support.kv_snapshots import kv_snapshot
+from tests.support.kv_views import kv_view
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import make_cluster
 from tests.support.samples.plans import parse_application
@@ -55,13 +55,13 @@ class Cluster:
             keys.DESIRED_SERVICES: DesiredServices(
                 services={"db": make_spec("db", labels=WORKER.labels, architectures=("amd64",))}
             ),
-            keys.volume_key("data"): VolumePlacement(host="w1"),
-            **{keys.repository_status_key("data", name): status for name in "ab"},
+            keys.VOLUMES.of("data"): VolumePlacement(host="w1"),
+            **{keys.REPOSITORY_STATUS.of("data", name): status for name in "ab"},
         }
 
     @property
     def state(self) -> State:
-        return State(kv_snapshot({key: value for key, value in self.values.items() if value is not None}))
+        return State(kv_view({key: value for key, value in self.values.items() if value is not None}))
 
     def step(self, seconds: float = 0) -> dict[str, DrillAssignment]:
         self.now += seconds
@@ -69,7 +69,7 @@ class Cluster:
         return {host: assignment for (host, _), assignment in self.state.drills.items()}
 
     def report(self, host: str, drill_id: str, failure: Failure | None = None) -> None:
-        self.values[keys.drill_report_key(host, "data")] = DrillResult(id=drill_id, host="x", at=NOW * 2, failure=failure)
+        self.values[keys.DRILL_REPORTS.of(host, "data")] = DrillResult(id=drill_id, host="x", at=NOW * 2, failure=failure)
 
 
 def test_drills_take_the_destinations_in_turn_and_repeat_a_failed_one() -> None:
@@ -93,10 +93,10 @@ def test_the_own_host_drills_if_no_other_can_run_the_service(w2: dict[str, Any])
 @pytest.mark.parametrize(
     ("values", "hosts"),
     [
-        ({keys.drain_key("w2"): Drain()}, ["w1"]),
-        ({keys.pause_key(keys.ALL_HOSTS): Pause(until=NOW + 60)}, []),
-        ({keys.volume_key("data"): VolumePlacement(host="w1", hold=VolumeHold())}, []),
-        ({keys.repository_status_key("data", name): RepositoryStatus() for name in "ab"}, []),
+        ({keys.DRAINS.of("w2"): Drain()}, ["w1"]),
+        ({keys.PAUSES.of(keys.ALL_HOSTS): Pause(until=NOW + 60)}, []),
+        ({keys.VOLUMES.of("data"): VolumePlacement(host="w1", hold=VolumeHold())}, []),
+        ({keys.REPOSITORY_STATUS.of("data", name): RepositoryStatus() for name in "ab"}, []),
     ],
 )
 def test_drills_avoid_maintenance_and_need_a_backup(values: dict[str, object], hosts: list[str]) -> None:
@@ -140,7 +140,7 @@ def test_a_proven_restore_is_forgotten_with_its_policy_unless_that_is_unreadable
     cluster.values[keys.BACKUP_POLICIES] = {"volumes": {"data": "damaged"}}
     assert obsolete_keys(cluster.state) == []
     cluster.values[keys.BACKUP_POLICIES] = BackupPolicies()
-    assert keys.drill_record_key("data") in obsolete_keys(cluster.state)
+    assert keys.DRILL_RECORDS.of("data") in obsolete_keys(cluster.state)
 
 
 def test_chaos_hold_blocks_scheduled_drills() -> None:
@@ -177,7 +177,7 @@ class DatabaseCluster(Cluster):
 
     @property
     def health(self) -> BackupHealth:
-        health = evaluate_backups(self.state.values.get, self.now)
+        health = evaluate_backups(kv_view(self.state.values), self.now)
         assert health
         return health
 
@@ -213,7 +213,7 @@ def test_archive_is_drilled_daily_and_its_dumps_weekly() -> None:
     policy = replace(cluster.state.policies.volumes["data"], continuous=DAY)
     point = SnapshotInfo(id="2", at=NOW, kind=SnapshotKind.BASE)
     cluster.values[keys.BACKUP_POLICIES] = BackupPolicies(volumes={"data": policy})
-    cluster.values[keys.repository_status_key(archive_name("data"), "a")] = RepositoryStatus(newest=point)
+    cluster.values[keys.REPOSITORY_STATUS.of(archive_name("data"), "a")] = RepositoryStatus(newest=point)
     for _ in range(8):
         while assignment := cluster.step().get("w2"):
             kinds.append("base" if assignment.snapshot == point else "dump")

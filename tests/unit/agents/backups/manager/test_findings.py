@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from nexus_agents.backups.manager import findings, retention
-from nexus_agents.backups.manager.integrity import DAILY_BYTES, Rotation
 from nexus_agents.backups.manager.retention import DAY, HOUR
 from nexus_agents.protocol.backups import DrillRecord, DrillResult, Failure, FindingKind, SnapshotInfo, SnapshotKind
+from nexus_agents.protocol.ledgers import DAILY_BYTES, Rotation
 from tests.unit.agents.backups.manager.test_retention import START, History, snapshot
 
 MB = 1_000_000

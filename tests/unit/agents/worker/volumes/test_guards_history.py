@@ -17,7 +17,7 @@ from nexus_agents.worker.volumes.guards import ASSIGNMENTS_TIMEOUT, VolumeHistor
 from tests.support.messages import make_spec
 
 DB = make_spec("db", volumes=(VolumeMount(source="data", target="/data"),))
-MARKER_KEY = keys.volume_marker_key("w1", "data")
+MARKER_KEY = keys.VOLUME_MARKERS.of("w1", "data")
 
 
 class FakeConsul(Consul):
@@ -25,16 +25,17 @@ class FakeConsul(Consul):
 
     def __init__(self) -> None:
         super().__init__(None)
-        self.keys: dict[str, int] | None = {keys.assignment_key("w1"): 7}
+        self.keys: dict[str, int] | None = {keys.ASSIGNMENTS.of("w1"): 7}
 
     def clone(self) -> FakeConsul:
         return self
 
-    def read(self, key: str, consistent: bool = False) -> tuple[int, Any]:
-        assert consistent  # a server that has just restarted may return stale data
+    def get(self, path: str, timeout: float | None = None) -> tuple[int, Any]:  # noqa: ARG002 (an override)
+        key, _, query = path.removeprefix("/v1/kv/").partition("?")
+        assert query == "consistent"  # a server that has just restarted may return stale data
         if self.keys is None:
             raise ConsulError("unreachable")
-        return self.keys.get(key, 0), None
+        return 0, [{"Key": key, "ModifyIndex": self.keys[key]}] if key in self.keys else None
 
     def put(self, path: str, body: object = None, timeout: float | None = None) -> Any:
         assert self.keys is not None

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
-from fabfile.config.model.objective import Objective
 from fabfile.config.model.service import desired_services
 from fabfile.config.services.parser import parse_services
+from nexus_agents.protocol.objective import Objective
 
 WEB = "services: {{web: {{command: [web], port: 8080, domain: a.b{}}}}}\n"
 

@@ -12,8 +12,9 @@ from fabfile.observe.dashboard.model.metrics import (
     traffic_between,
 )
 from fabfile.observe.dashboard.model.state import Traffic
-from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.monitoring import MetricsHistory
+from tests.support.kv_views import kv_view
 
 BEFORE = """# TYPE nexus_balancer_requests counter
 nexus_balancer_requests_total{service="web",code="2xx"} 100
@@ -45,11 +46,12 @@ def test_cpu_history_has_gaps_for_missing_and_invalid_points() -> None:
     history = MetricsHistory(
         at=1, step=300, cpu=(10, None, 30, 40, -1, 500), memory=(), disk=(), load=(), received=(), sent=()
     )
-    points = parse_cpu_history(encode(history))
+    points = parse_cpu_history(history)
     assert points == (10, None, 30, 40, None, None)
     assert svg_path(points) == "M0 90M2 70L3 60"
 
 
 @pytest.mark.parametrize("value", [None, b"", b"[]", b"{}", b'{"cpu": 5}', b'{"cpu": ["x"]}', b"\xff"])
 def test_corrupt_cpu_history_is_empty(value: bytes | None) -> None:
-    assert parse_cpu_history(value) == ()
+    key = keys.METRICS.of("w1")
+    assert parse_cpu_history(kv_view({key: value.encode() if isinstance(value, str) else value}).get(key)) == ()

@@ -8,7 +8,6 @@ import pytest
 
 from fabfile.config.model.overrides import Override, OverrideKind
 from fabfile.config.placement.capacity import Workload
-from fabfile.health.history import parse_event
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
 from fabfile.health.services import ServiceHealth, ServicesHealth
@@ -21,6 +20,7 @@ from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord
+from tests.support.kv_views import logged_event
 from tests.support.messages import make_spec
 from tests.support.samples.dashboard import CASES, six_hosts, with_services
 from tests.support.samples.diagnostics import NOW
@@ -148,7 +148,7 @@ def test_timeline_puts_each_event_in_its_lane() -> None:
 
 def test_corrupt_event_does_not_hide_other_events() -> None:
     """An event without a time is outside every axis."""
-    corrupt = parse_event(99, "{")
+    corrupt = logged_event(99, "{")
     assert len(build_page(replace(six_hosts(NOW), events=(corrupt,)), NOW).timeline.newest) == 8
 
 

@@ -1,32 +1,34 @@
-"""The record that a deploy stores for an application. The agents read only its `environment`."""
+"""Define the record that a deploy stores for an application. The agents read only its `environment`."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from nexus_agents.protocol.codec import OPTIONAL, StrEnum
-
-from .image import BuildInputs
+from .codec import OPTIONAL
 from .objective import Objective
 
 MAX_ANCESTORS = 100  # every deploy reads all records, so they must stay small
 _MAX_ORIGINS = 10
 
 
-class Ancestry(StrEnum):
-    """How a checkout relates to the deployed commit."""
+@dataclass(frozen=True, slots=True)
+class BuildInputs:
+    """What an image was built from.
 
-    CURRENT = "current"  # it contains what is deployed
-    UNKNOWN = "unknown"  # Git or a part of the history is missing
-    BEHIND = "behind"
-    DIVERGED = "diverged"  # each has commits that the other lacks
-    UNRELATED = "unrelated"  # it is another repository
+    Attributes:
+        digest: Of its repository, its architecture and its build context.
+        bases: The content digests of those of its base images that were in the operator's Docker.
+        pulled: The names of the base images that `--pull` has updated. Other machines may have older ones.
+    """
 
-    @property
-    def is_outdated(self) -> bool:
-        """Whether the checkout is known not to contain what is deployed."""
-        return self not in (Ancestry.CURRENT, Ancestry.UNKNOWN)
+    digest: str
+    bases: tuple[str, ...] = ()
+    pulled: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+
+    def covers(self, other: BuildInputs) -> bool:
+        """Return whether `other` has nothing new. A base image that a machine lacks counts as unchanged."""
+        return self.digest == other.digest and {*other.bases} <= {*self.bases}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
