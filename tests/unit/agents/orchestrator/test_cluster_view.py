@@ -690,7 +690,7 @@ def test_only_changed_reports_are_decoded_again() -> None:
     first, second = (entry(keys.REPORTS.of(host), WorkerReport(services={"web": report()})) for host in ("w1", "w2"))
     view = make_view(reports=[first, second])
     before = view.reports()
-    view._update("reports", [dict(first), entry(keys.REPORTS.of("w2"), WorkerReport())])
+    view._on_entries(keys.REPORTS, [dict(first), entry(keys.REPORTS.of("w2"), WorkerReport())])
     assert view.reports()["w1"] is before["w1"]
     assert view.reports()["w2"] == {}
 

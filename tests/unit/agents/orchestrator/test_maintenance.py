@@ -40,7 +40,7 @@ def test_drain_moves_the_service_and_reports_status_and_events(tmp_path: Path) -
         "web": {"reason": "until it is ready on w1 (starting)", "stuck": False, "code": RemainingReason.REPLACEMENT_STARTING}
     }
     assert [e["kind"] for e in store.events()] == ["drained", "place"]
-    orchestrator._view._values["hosts"] = None
+    orchestrator._view._on_entries(keys.HOST_REQUESTS, None)
     run_cycles(orchestrator, store)
     assert store.values[keys.HOST_REQUEST_STATUS] == {"requests": {}, "missing_replicas": {}}
     assert "w0 is no longer drained" in [e["text"] for e in store.events()]
@@ -76,7 +76,7 @@ def test_cluster_pause_stops_placement_until_it_expires(tmp_path: Path) -> None:
     assert (set(status["requests"]), status["missing_replicas"]) == ({"all/paused", "w2/drained"}, {"web": 1})
     [event] = store.events()
     assert event["text"] == f"placement is paused until {format_utc(until)}: new kernels"
-    orchestrator._view._values["hosts"] = [paused("all", wall_time() - 1), drained("w2")]
+    orchestrator._view._on_entries(keys.HOST_REQUESTS, [paused("all", wall_time() - 1), drained("w2")])
     run_cycles(orchestrator, store)
     assert store.placed() == {"w0": {"web"}}
     assert "placement has resumed" in [e["text"] for e in store.events()]

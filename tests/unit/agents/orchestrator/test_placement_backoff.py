@@ -235,7 +235,7 @@ def test_backoff_ends_after_its_duration_or_with_a_new_revision() -> None:
     tracker, moved = BackoffTracker(), make_state("w1 w2 w3", "web@w2")
     plan_actions(tracker, make_state("w1 w2 w3", "web@w1", w1=LOOPING), wall=1e9)
     successor = BackoffTracker()
-    successor.load(to_data(tracker.dump()))
+    successor.load(kv_view({keys.PLACEMENT_FAILURES: tracker.dump()}).mapping(keys.PLACEMENT_FAILURES))
     assert successor.reasons() == {("web", "w1"): REASON}
     assert plan_actions(successor, moved, "web=2", wall=1e9 + BACKOFF_DURATION - 1) == ["place web w3"]
     assert successor.update(moved, desired_services("web=2"), 0.0, 1e9 + BACKOFF_DURATION)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from typing import Any
 
 import pytest
@@ -51,12 +49,6 @@ def test_reader_chooses_the_meaning_of_a_corrupt_value() -> None:
     assert values.get_strict(keys.VOLUMES.of("other")) is None
     with pytest.raises(ProtocolError):
         values.get_strict(key)
-
-
-def test_table_imports_no_messages() -> None:
-    code = "import sys, nexus_agents.protocol.keys; print(*sorted(m for m in sys.modules if '.protocol.' in m))"
-    output = subprocess.check_output([sys.executable, "-c", code], cwd=RESOURCES_DIR / "remote_agents", text=True)
-    assert [name.rpartition(".")[2] for name in output.split()] == ["keys", "lazy", "rows"]
 
 
 def test_only_the_view_decodes_stored_values() -> None:

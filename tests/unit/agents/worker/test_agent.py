@@ -64,7 +64,7 @@ class Host:
         self.results: dict[str, CheckResult | None] = {}  # what each check returns; it fails by default
         self.health_writes: list[Any] = []
         self.health = Mock(  # the Consul client of the health publisher
-            read=lambda _: (1, self.health_writes[-1] if self.health_writes else None),
+            get=lambda _: (1, [set_operation(keys.INSTANCE_HEALTH.of("w1"), value) for value in self.health_writes[-1:]]),
             put=Mock(side_effect=lambda _, value: self.health_writes.append(value)),
         )
         monkeypatch.setattr(checks._Runner, "start", lambda runner: self._check(runner))
@@ -239,7 +239,7 @@ def test_running_service_restarts_with_newly_added_volume(host: Host) -> None:
     volume = VolumeMount(source="data", target="/data")
     host.store_assignment(make_assignment(3, spec(revision="r2", volumes=(volume,))))
     host.units["web"] = Unit("r1", "active")
-    host.consul.read.return_value = (0, None)
+    host.consul.get.return_value = (0, None)
     agent = host.agent(web=True)
     for _ in range(9):
         host.run_for(agent, 1)

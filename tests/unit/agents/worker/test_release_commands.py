@@ -202,7 +202,9 @@ def test_release_waits_for_its_secrets(releasing: ReleasingHost, tmp_path: Path)
     agent = releasing.host.agent()
     value = AssignedRelease(run_id="3-1", spec=replace(releasing.spec("web"), secrets_digest="d"))
     assigned = to_data(ReleaseAssignment(epoch=3, releases={"web": value}))
-    agent._releases.on_assignments(parse_view([{**set_operation("k", assigned), "ModifyIndex": 1}]))
+    agent._releases.on_assignments(
+        parse_view([{**set_operation(keys.RELEASE_ASSIGNMENTS.of("w1"), assigned), "ModifyIndex": 1}])
+    )
     releasing.host.run_for(agent, 2)
     assert reported(agent)["web"].state == ReleaseState.WAITING
     assert releasing.calls == []
@@ -215,7 +217,9 @@ def test_malformed_release_assignment_is_ignored(value: Any, releasing: Releasin
     agent = releasing.host.agent()
     releasing.assign(agent, web="3-1")
     releasing.host.run_for(agent, 1)
-    agent._releases.on_assignments(parse_view([{**set_operation("k", value), "ModifyIndex": 2}]))
+    agent._releases.on_assignments(
+        parse_view([{**set_operation(keys.RELEASE_ASSIGNMENTS.of("w1"), value), "ModifyIndex": 2}])
+    )
     releasing.host.run_for(agent, 1)
     assert releasing.calls == ["release web 3-1"]
 
@@ -255,7 +259,9 @@ def test_unreadable_release_keeps_running_and_does_not_block_others(releasing: R
         "new": {"run_id": "3-3", "spec": {"env": 1}},
     }
     agent._releases.on_assignments(
-        parse_view([{**set_operation("k", {"epoch": 3, "releases": releases}), "ModifyIndex": 1}])
+        parse_view(
+            [{**set_operation(keys.RELEASE_ASSIGNMENTS.of("w1"), {"epoch": 3, "releases": releases}), "ModifyIndex": 1}]
+        )
     )
     releasing.host.run_for(agent, 2)
     assert releasing.calls == ["release api 3-2"]

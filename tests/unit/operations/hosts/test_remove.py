@@ -25,6 +25,7 @@ from fabfile.operations.hosts.commands import membership
 from fabfile.session.consul_client.quorum import Quorum
 from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.view import KvView
 from tests.support.cli_types import RunCli
 
 HOSTS = """cluster: c
@@ -103,7 +104,7 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
     monkeypatch.setattr(remove, "clean_host", fake.step("clean", CleanResult(True, ())))
     monkeypatch.setattr("fabfile.operations.hosts.commands.membership.run_deploy", fake.step("deploy"))
     monkeypatch.setattr(membership, "read_deployed_services", lambda _: fake.deployed)
-    monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
+    monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: KvView())
     monkeypatch.setattr("fabfile.operations.hosts.commands.membership.purge_host", fake.step("forget"))
     monkeypatch.setattr(
         "fabfile.operations.hosts.commands.membership.fetch_membership",

@@ -27,6 +27,7 @@ from fabfile.session.consul_client.quorum import Quorum
 from fabfile.session.workspace.hosts_file import parse_hosts_text
 from fabfile.session.workspace.vault.store import Vault
 from nexus_agents.protocol.hosts import DrainPurpose
+from nexus_agents.protocol.view import KvView
 from tests.support.cli_types import RunCli
 from tests.support.samples.cluster import CLUSTER, bare_facts
 
@@ -97,7 +98,7 @@ def machines(steps: FakeSteps, monkeypatch: pytest.MonkeyPatch) -> FakeMachines:
     monkeypatch.setattr(membership, "prepare_deploy", Mock())
     monkeypatch.setattr(membership, "confirm_deploy", Mock())
     monkeypatch.setattr(membership, "apply_deploy", step_with_effect("deploy", lambda *_: fake.deployed.add("192.0.2.9")))
-    monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
+    monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: KvView())
     monkeypatch.setattr(hosts_replace, "Fleet", FakeFleet)
     monkeypatch.setattr(hosts_replace.drain, "wait_until_undrained", lambda *_: ServicesHealth())
     Vault(Path(".nexus/c").absolute()).ensure(parse_hosts_text(HOSTS, Path("hosts.yml")))

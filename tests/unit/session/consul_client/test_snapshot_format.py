@@ -43,7 +43,7 @@ def test_parsed_snapshot_exposes_keys_and_index() -> None:
     """A key that is not valid UTF-8 is escaped, and serializing reproduces the original bytes."""
     parsed = parse_snapshot(ARCHIVE)
     assert (parsed.index, parsed.meta["ID"]) == (17, "2-17")
-    assert parsed.values == {keys.EPOCH: b"7", "a\\xff": b""}
+    assert parsed.values.raw == {keys.EPOCH: b"7", "a\\xff": b""}
     assert serialize_snapshot(parsed.meta, parsed.index, parsed.records) == ARCHIVE
 
 
