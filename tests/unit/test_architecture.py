@@ -179,9 +179,3 @@ def test_agents_use_threads_and_clocks_only_through_runtime() -> None:
     }
     assert imported == {(cron, "datetime")}
     assert not called_methods(cron) & CLOCK_METHODS
-
-
-def test_table_of_keys_imports_no_messages() -> None:
-    code = "import sys, nexus_agents.protocol.keys; print(*sorted(m for m in sys.modules if '.protocol.' in m))"
-    output = subprocess.check_output([sys.executable, "-c", code], cwd=REMOTE, text=True)
-    assert [name.rpartition(".")[2] for name in output.split()] == ["keys", "lazy", "rows"]

@@ -24,7 +24,6 @@ from fabfile.session.consul_client.published_services import fetch_published_ser
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.application_record import ApplicationRecord, Commit
 from tests.support.consul.real_api import Api, real_consul
-from tests.support.kv_views import kv_view
 from tests.support.lock_client import managers
 from tests.support.samples.plans import parse_application
 from tests.unit.config.test_backups import BOTH, entry
@@ -153,14 +152,12 @@ def test_earlier_read_neither_overwrites_another_application_nor_outlives_the_lo
     with application_lock(operator.servers, "shop", "deploy", print) as lock:
         state = read_under_lock(operator.servers, lock)
         operator.deploy(site("blog"))
-        publish_application(Mock(), operator.servers, operator.plan(site("shop")), lock, kv_view(state.entries))
+        publish_application(Mock(), operator.servers, operator.plan(site("shop")), lock, state.values)
         assert all(operator.read(app).specs for app in ("shop", "blog"))
         state = read_under_lock(operator.servers, lock)
         destroy_session(operator.servers, lock.fence.session)
         with pytest.raises(LockLostError):
-            publish_application(
-                Mock(), operator.servers, operator.plan(site("shop", version=2)), lock, kv_view(state.entries)
-            )
+            publish_application(Mock(), operator.servers, operator.plan(site("shop", version=2)), lock, state.values)
         with pytest.raises(LockLostError):
             read_under_lock(operator.servers, lock)
 

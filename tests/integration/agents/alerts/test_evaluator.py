@@ -26,7 +26,7 @@ from tests.sim.consul_model.backends import RealConsul
 from tests.support.alert_receivers import ReceivedRequests, http_receiver, mail_receiver
 from tests.support.consul.fake_nodes import ConsulWithFakeNodes
 from tests.support.consul.real_api import real_consul
-from tests.support.kv_views import stored_json
+from tests.support.kv_views import read_json, stored_json
 from tests.support.local_servers import TIMEOUT
 from tests.support.messages import make_instance_report, make_notification, make_spec
 from tests.support.samples.backup_health import backup_values, failing_values
@@ -90,7 +90,7 @@ class Cluster:
         return self.api.get(f"/v1/kv/{keys.ALERT_OUTBOX}?recurse")[1] or []
 
     def state(self) -> AlertState:
-        return from_data(AlertState, self.api.read(keys.ALERT_STATE)[1])
+        return from_data(AlertState, read_json(self.api, keys.ALERT_STATE)[1])
 
     def messages(self) -> list[Notification]:
         return [from_data(Notification, stored_json(e)) for e in self.entries() if not e["Key"].endswith("heartbeat")]

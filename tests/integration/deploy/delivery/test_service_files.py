@@ -226,7 +226,7 @@ def test_swapped_value_in_consul_is_not_installed_and_blocks_no_other_applicatio
     fleet.deploy(2, app="shop")
     store = KvStore(fleet.servers)
     blog, shop = (key for key in fleet.stored_keys() if ".secrets-" in key)
-    store.put(shop, store.get(blog).json())
+    store.put(shop, store.view(blog).data(blog))
     fleet.wipe()
     fleet.apply(fleet.plan())
     assert (fleet.holders(b"password-1"), fleet.holders(b"password-2")) == (["w1"], [])
@@ -257,7 +257,7 @@ def test_login_is_stored_with_its_digest_even_if_no_eligible_worker_is_up(fleet:
         fleet.deploy(version, image="r.test/a", labels=TRUSTED)
         content = read_files(fleet.servers, [path], secrets_with("x"))[path]
         assert auth in content
-        assert store.get(f"{keys.LOGINS}default/r.test.login").json() == file_digest(content)
+        assert store.read(keys.LOGINS.of("default/r.test.login")) == file_digest(content)
     fleet.deploy(2, image="nginx")
     assert (store.list_keys(keys.LOGINS), read_files(fleet.servers, [path], secrets_with("x"))) == ([], {})
 

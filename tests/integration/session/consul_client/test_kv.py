@@ -15,6 +15,7 @@ from fabfile.session.consul_client.kv import Delete, KvConflictError, KvStore, P
 from fabfile.session.ssh.consul_http import HttpResponse
 from nexus_agents.protocol.codec import ProtocolError
 from nexus_agents.protocol.leadership import PromotionRequest
+from nexus_agents.protocol.rows import Key, Restore, Writer
 from nexus_agents.protocol.view import KvEntry, KvView
 from tests.support.consul.real_api import Api, real_consul
 
@@ -52,12 +53,18 @@ def test_missing_and_corrupt_values_are_distinguished(m1: Any) -> None:
     store = KvStore([m1])
     store.put("t/good", MESSAGE)
     Consul(m1).kv.put("t/empty", None)
-    assert [store.read(f"t/{name}") for name in ("good", "empty", "missing")] == [MESSAGE, None, None]
+    assert [store.read(typed(f"t/{name}", PromotionRequest)) for name in ("good", "empty", "missing")] == [
+        MESSAGE,
+        None,
+        None,
+    ]
     assert store.get("t/missing") == KvEntry("t/missing")
-    assert store.get("t/missing").decode(PromotionRequest) is None
+    assert store.view("t/missing").get_strict(typed("t/missing", PromotionRequest)) is None
     with pytest.raises(ProtocolError):
-        store.get("t/empty").decode(PromotionRequest)
-    assert store.get_prefix("t/") == store.get_prefixes(["t/e", "t/g"]) == [store.get("t/empty"), store.get("t/good")]
+        store.view("t/empty").get_strict(typed("t/empty", PromotionRequest))
+    assert (
+        store.get_prefix("t/") == store.get_prefixes(["t/e", "t/g"]) == KvView([store.get("t/empty"), store.get("t/good")])
+    )
 
 
 def test_compare_and_set_keeps_a_changed_entry(m1: Any) -> None:
@@ -66,7 +73,7 @@ def test_compare_and_set_keeps_a_changed_entry(m1: Any) -> None:
     first = store.get("t/a")
     assert [store.put("t/a", 2, index=index) for index in (0, first.index, first.index)] == [False, True, False]
     store.delete("t/a", index=first.index)
-    assert store.read("t/a") == 2
+    assert store.read(typed("t/a", int)) == 2
     store.delete("t/a", index=store.get("t/a").index)
     assert not store.get("t/a").exists
 
@@ -85,14 +92,14 @@ def test_transaction_applies_all_operations_or_none(m1: Any) -> None:
 
 def test_mapping_keeps_its_order(m1: Any) -> None:
     KvStore([m1]).put("t/a", {"w1": 1, "m1": 2})
-    assert list(KvStore([m1]).get("t/a").json()) == ["w1", "m1"]
+    assert list(KvStore([m1]).view("t/a").data("t/a")) == ["w1", "m1"]
 
 
 @pytest.mark.parametrize("key", ["t/?recurse", "t/a#b", "t/a%2Fb", "t/a&b=c d"])
 def test_key_name_cannot_change_the_request(m1: Any, key: str) -> None:
     store = KvStore([m1])
     store.transact([Put("t/a", 1), Put(key, 2)])
-    assert store.read(key) == 2
+    assert store.read(typed(key, int)) == 2
     store.delete(key)
     assert store.list_keys("t/") == ["t/a"]
 
@@ -119,7 +126,7 @@ def test_watch_blocks_on_the_last_index(m1: Any) -> None:
 def test_failed_server_is_not_tried_first_again(m1: Any) -> None:
     store = KvStore([m2 := responding(500, b"No cluster leader"), m1])
     store.put("t/a", 1)
-    assert (store.read("t/a"), m2.http.request.call_count) == (1, 1)
+    assert (store.read(typed("t/a", int)), m2.http.request.call_count) == (1, 1)
 
 
 @pytest.mark.parametrize(("status", "body"), [(404, b""), (200, b"[1]"), (200, b"<html>")])
@@ -132,3 +139,7 @@ def test_unacknowledged_write_is_an_error(status: int, body: bytes) -> None:
 
 def json_values(values: KvView) -> dict[str, object]:
     return {key: values.data(key) for key in values}
+
+
+def typed[T](key: str, value_type: type[T]) -> Key[T]:
+    return Key(key, lambda: value_type, Writer.OPERATOR, Restore.CURRENT)
