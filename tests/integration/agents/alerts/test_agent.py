@@ -18,6 +18,7 @@ from nexus_agents.protocol import keys
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.alert_receivers import ReceivedRequests, http_receiver
 from tests.support.consul.real_api import real_consul
+from tests.support.kv_views import read_json
 from tests.support.local_servers import TIMEOUT, wait
 
 from .conftest import Clock
@@ -98,13 +99,13 @@ def test_tokens_grant_only_the_required_permissions(server: RealConsul, receiver
     for thread in threads:
         thread.start()
     try:
-        wait(lambda: (root.read(keys.ALERT_STATE)[1] or {}).get("evaluator") == "m1")
-        wait(lambda: all(root.read(keys.HOST_FACTS + host)[1] for host in TOKENS))
+        wait(lambda: (read_json(root, keys.ALERT_STATE)[1] or {}).get("evaluator") == "m1")
+        wait(lambda: all(read_json(root, keys.HOST_FACTS + host)[1] for host in TOKENS))
     finally:
         for alerter, thread in zip(agents, threads, strict=True):
             alerter._stopped.set()
             thread.join(TIMEOUT)
-    assert root.read(f"{keys.HOST_FACTS}w1")[1]["disks"]["/"] <= 100
+    assert read_json(root, f"{keys.HOST_FACTS}w1")[1]["disks"]["/"] <= 100
     worker, manager = (Consul(TOKENS[host], f"127.0.0.1:{server.port}", TIMEOUT) for host in ("w1", "m1"))
     for consul, key in (
         (worker, keys.ALERT_STATE),
@@ -277,10 +278,14 @@ def test_systemd_timeout_retains_the_failing_units(
     monkeypatch.setattr(host_facts, "show_units", lambda _: next(outputs, ""))
     monkeypatch.setattr(agent, "FACTS_REFRESH_INTERVAL", 0.0)
     alerter, root = make_agent("w1", server, receiver, tmp_path), root_client(server)
-    clock.until(lambda: root.read(f"{keys.HOST_FACTS}w1")[1], alerter.tick)
-    first = root.read(f"{keys.HOST_FACTS}w1")[1]
-    clock.until(lambda: root.read(f"{keys.HOST_FACTS}w1")[1]["at"] > first["at"] + 1, alerter.tick)
-    assert root.read(f"{keys.HOST_FACTS}w1")[1]["failing_units"] == first["failing_units"] == {"nexus-worker": "is failed"}
+    clock.until(lambda: read_json(root, f"{keys.HOST_FACTS}w1")[1], alerter.tick)
+    first = read_json(root, f"{keys.HOST_FACTS}w1")[1]
+    clock.until(lambda: read_json(root, f"{keys.HOST_FACTS}w1")[1]["at"] > first["at"] + 1, alerter.tick)
+    assert (
+        read_json(root, f"{keys.HOST_FACTS}w1")[1]["failing_units"]
+        == first["failing_units"]
+        == {"nexus-worker": "is failed"}
+    )
 
 
 def test_unresponsive_systemd_is_reported(
@@ -290,4 +295,4 @@ def test_unresponsive_systemd_is_reported(
     monkeypatch.setattr(host_facts, "show_units", lambda _: "")
     monkeypatch.setattr(agent, "SYSTEMD_UNRESPONSIVE_AFTER", 0.2)
     alerter, root = make_agent("w1", server, receiver, tmp_path), root_client(server)
-    clock.until(lambda: "is dbus running?" in str(root.read(f"{keys.HOST_FACTS}w1")[1]), alerter.tick)
+    clock.until(lambda: "is dbus running?" in str(read_json(root, f"{keys.HOST_FACTS}w1")[1]), alerter.tick)
