@@ -13,7 +13,6 @@ from fabfile.onboarding.init import inventory
 from fabfile.onboarding.init.model import Target, parse_request
 from fabfile.session.facts.model import UnmanagedFirewall
 from fabfile.session.workspace.hosts_file import load_hosts_text
-from nexus_agents.common.consul import parse_view
 from tests.support.refusals import refused
 from tests.support.samples.cluster import bare_facts, desired_manifest, facts_for
 
@@ -22,7 +21,7 @@ PUBLIC = "192.88.99.1"  # global by Python's definition, but assigned to no host
 
 
 def named(*targets: str) -> list[Host]:
-    return inventory.name_hosts(parse_request(parse_view(targets), DIRECTORY).targets)
+    return inventory.name_hosts(parse_request(targets, DIRECTORY).targets)
 
 
 @pytest.mark.parametrize(
@@ -35,13 +34,13 @@ def named(*targets: str) -> list[Host]:
     ],
 )
 def test_target_forms(text: str, target: Target) -> None:
-    assert parse_request(parse_view([text]), DIRECTORY).targets == (target,)
+    assert parse_request([text], DIRECTORY).targets == (target,)
 
 
 def test_all_invalid_arguments_are_reported_together() -> None:
     hosts = ["a", "root@A:22", "@b", "c:0", "d:70000", "x@-oProxyCommand=x", "192.0.2", "a,b"]
     with pytest.raises(InputError) as caught:
-        parse_request(parse_view(hosts), DIRECTORY, domain="https://example.org", name="../x", fingerprints=["one"])
+        parse_request(hosts, DIRECTORY, domain="https://example.org", name="../x", fingerprints=["one"])
     assert len(caught.value.problems) == 10
 
 
