@@ -32,11 +32,11 @@ from ...session.artifacts.build_context import read_context
 from ...session.artifacts.image_export import export_image
 from ...session.facts.model import Facts
 from ...session.facts.paths import AGENT_ZIPAPP
+from ...session.images import pull_missing_image
 from ...session.ssh.errors import checked, command_error
 from ...session.ssh.execute import CommandLimits, CommandResult
 from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...session.ssh.remote import Remote
-from ...storage.volumes.transfer import pull_missing_image
 from .base_images import PULL_SUFFIX
 from .model import ImageAssets, assets_to_extract, image_repository
 from .progress import ProgressListener, run_with_progress, with_upload_progress

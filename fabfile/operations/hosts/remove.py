@@ -5,7 +5,7 @@ Every step is safe to repeat, so an interrupted removal can be resumed.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -20,13 +20,11 @@ from ...common.refusals import Refusal
 from ...config.model.cluster import Host
 from ...config.model.postgres import find_databases
 from ...config.model.service import Published
-from ...config.placement.capacity import Workload, movable_standbys
 from ...config.placement.outages import predict_drain
 from ...deploy.agent_versions import require_supported_cluster
 from ...deploy.rollout import gates
-from ...health.newest_data import find_newer_backups
 from ...health.postgres.status import replicated_databases
-from ...health.queries import fetch_backup_health, fetch_services_health, manager_remotes
+from ...health.queries import fetch_services_health, manager_remotes
 from ...session.console.output import print_message
 from ...session.consul_client import lock
 from ...session.consul_client.api import Consul, member_liveness, query_first_server
@@ -44,15 +42,13 @@ from ...session.workspace.state import StateDirectory
 from ...session.workspace.vault.credentials import token_names
 from ...session.workspace.vault.storage import enable_cache
 from ...storage.volumes.model import named_volumes
-from ...storage.volumes.standby.hosts import fetch_images
-from ...storage.volumes.standby.move import copy_times
+from ...storage.volumes.standby.drain import fetch_newer_backups, movable_volumes, move_volumes_off, require_volumes_moved
 from ...storage.volumes.store import PlacementStore
 from . import drain as hosts_drain
 from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_removal, replacement_drain_reason
 from .clean import clean_host, undo_faults
 from .drain import evacuate
 from .maintenance.checks import broken_elsewhere
-from .standbys import move_to_standbys
 
 _AGENT_NAMES = (
     "nexus-orchestrator",
@@ -83,8 +79,8 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
     specs = (read_published_services(servers) or Published()).services.values()
     databases = tuple(d for d in find_databases(specs).values() if d.layout and host.name in d.layout.hosts)
     health = fetch_services_health(servers)
-    moving = () if dead or ssh_error else movable_standbys(health.workload, {host.name}).values()
-    elsewhere = {*(database.volume for database in databases), *(name for record in moving for name in record.volumes)}
+    moving = () if dead or ssh_error else movable_volumes(health.workload, host.name)
+    elsewhere = {*(database.volume for database in databases), *moving}
     volumes = {
         placement.name: tuple(sorted(spec.name for spec in specs if placement.name in named_volumes(spec)))
         for placement in PlacementStore(servers).all().values()
@@ -120,22 +116,8 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         broken=broken_elsewhere(health.services, host.name),
         databases=databases,
         leaderless=frozenset(name for name, d in replicated_databases(health).items() if d.is_down_for_lack_of_members),
-        newer_backups=_fetch_newer_backups(fleet, servers, health.workload, host.name, volumes),
+        newer_backups=fetch_newer_backups(fleet, servers, health.workload, host.name, volumes),
     )
-
-
-def _fetch_newer_backups(
-    fleet: Fleet, servers: Sequence[Remote], workload: Workload, host: str, volumes: Collection[str]
-) -> frozenset[str]:
-    """Return the standby volumes among the host's `volumes` that have a newer backup than the standby's copy."""
-    copied_at: dict[str, float] = {}
-    for app, record in workload.standbys.items():
-        if record.standby in workload.live_hosts and (names := [name for name in record.volumes if name in volumes]):
-            standby = (remote for remote in fleet if remote.host.name == record.standby)
-            for image in fetch_images(standby, app, names).values():  # if it is unreachable, its copy may be newer
-                copied_at |= copy_times(image, names)
-    backups = fetch_backup_health(servers) if copied_at else None
-    return frozenset(find_newer_backups(fleet.cluster, backups, host, copied_at))
 
 
 def show_removal(removal: Removal) -> None:
@@ -169,8 +151,8 @@ def remove_from_cluster(
             remove_dead_member(name, (addresses.cluster,) if addresses else (), others, is_replaced)
         _release_state(fleet, removal)
         return
-    if removal.workload.standbys:
-        _move_standby_volumes(fleet, removal, others)
+    move_volumes_off(fleet, removal.workload, name, command, allow_downtime=False)
+    require_volumes_moved(others, removal.workload, name, left_behind=removal.volumes)
     state, primary = evacuate(fleet, removal.host)
     if state.remaining and {service.name for service in state.remaining} <= {
         user for users in removal.volumes.values() for user in users
@@ -194,20 +176,6 @@ def remove_from_cluster(
     _release_state(fleet, removal)
     for line in cleaned.leftovers:
         print_message(f"{name}: not removed: {line}")
-
-
-def _move_standby_volumes(fleet: Fleet, removal: Removal, others: Sequence[Remote]) -> None:
-    """Move the host's standby volumes to their standby hosts.
-
-    Raises RefusedError if a volume stays on the host, and the operator has not agreed to leave it behind.
-    """
-    name = removal.host.name
-    move_to_standbys(fleet, name, removal.arguments, allow_downtime=False)
-    placed = {placement.name for placement in PlacementStore(others).all().values() if placement.host == name}
-    with_standby = {volume for record in removal.workload.standbys.values() for volume in record.volumes}
-    if unmoved := sorted(placed & (with_standby - removal.volumes.keys())):  # their standby has become unavailable
-        problem = f"{name} still has the data of {', '.join(unmoved)}"
-        raise RefusedError(Refusal.HOST_HAS_VOLUMES, problem, "inv volume.list; then run the command again")
 
 
 def _release_state(fleet: Fleet, removal: Removal) -> None:

@@ -11,9 +11,9 @@ from ...common.errors import RefusedError
 from ...common.formatting import sanitize_line
 from ...common.refusals import Refusal
 from ...config.model.postgres import Database
+from ...session.images import pull_missing_image
 from ...session.ssh.errors import checked
 from ...session.ssh.fleet import Fleet
-from ..volumes.transfer import pull_missing_image
 from .plan import DatabaseState
 
 _DESCRIBE = ("sh", "-c", "postgres --version || echo; getconf GNU_LIBC_VERSION || echo another C library")

@@ -14,14 +14,15 @@ from contextlib import suppress
 from queue import Full, Queue
 from threading import Event, Thread
 
-from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 
 from ...common.errors import HostError, NexusError, RefusedError
 from ...common.formatting import format_bytes, format_seconds
 from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
+from ...session.images import pull_missing_image
 from ...session.ssh.errors import command_error
-from ...session.ssh.execute import CommandLimits, CommandResult
+from ...session.ssh.execute import CommandLimits
 from ...session.ssh.remote import Remote
 from .model import VolumeSurvey
 
@@ -32,7 +33,6 @@ _PACK_LIMIT = CommandLimits(idle_timeout=900, total_timeout=math.inf, max_output
 # tar prints a dot every 10 MB. The timeout is longer than the sender's, so that the sender times out first.
 _UNPACK_LIMIT = CommandLimits(idle_timeout=1200, total_timeout=math.inf)
 _SCRIPT_TIMEOUT = 86400  # seconds without output; allows for a checksum of terabytes
-_PULL_TIMEOUT = 1800.0  # seconds without output from an image pull
 _STALL_TIMEOUT = 900.0  # maximum seconds to wait for the receiver to accept more data
 _PROGRESS_INTERVAL = 5.0  # initial seconds between progress lines; grows to a minute during a long copy
 _MAX_BUFFERED_CHUNKS = 64  # of 128 KiB each
@@ -195,15 +195,6 @@ def check_matching_uids(survey: VolumeSurvey, name: str, source: Remote, target:
 
 def _lookup_uid(remote: Remote, account: str) -> str:
     return remote.run(["id", "-u", "--", account], repeat=True).stdout.decode("utf-8", "replace").strip()
-
-
-def pull_missing_image(remote: Remote, image: str) -> CommandResult:
-    """Pull an image that the host lacks, using the registry credentials that a deploy has installed.
-
-    The caller must check the exit code of the result.
-    """
-    argv = ["sh", "-s", "--", "", "pull", image, docker_auth_key(image_registry(image))]
-    return remote.run(argv, [load_shell_script("images").encode()], timeout=_PULL_TIMEOUT, repeat=True)
 
 
 def pull_missing_images(survey: VolumeSurvey, name: str, target: Remote, report: Callable[[str], None]) -> None:

@@ -29,6 +29,7 @@ from ....session.facts.diagnostics import HostDiagnostics
 from ....session.ssh.fleet import Fleet
 from ....session.ssh.remote import Remote
 from ....storage.volumes.risk_review import review_risks
+from ....storage.volumes.standby.drain import move_volumes_off
 from .. import drain as hosts_drain
 from ..checks import check_drainable
 from ..drain import evacuate, require_host
@@ -42,7 +43,6 @@ from ..maintenance.rolling import (
     run_rolling,
 )
 from ..maintenance.update import find_package_updates, update_drained_host
-from ..standbys import move_to_standbys
 
 _NAME_HELP = "the host's name in hosts.yml"
 _REASON_HELP = "a note for other operators, shown by status and events"
@@ -86,8 +86,7 @@ def drain(
         accepted = review_risks(fetch_instance_risks(fleet, health.workload, hosts=[name]), accept_risk, yes=yes, json=json)
         confirm(f"Drain {name}{accepted}? {_describe_drain(health, host, allow_downtime)}", yes)
         hosts_drain.drain_host(fleet, name, reason, allow_downtime)
-        if health.workload.standbys:
-            move_to_standbys(fleet, name, f"host.drain {name}", allow_downtime=allow_downtime)
+        move_volumes_off(fleet, health.workload, name, f"host.drain {name}", allow_downtime=allow_downtime)
         if no_wait:
             print_message(f"{name} is being drained; inv status shows what remains")
             if json:

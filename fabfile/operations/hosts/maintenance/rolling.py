@@ -31,9 +31,9 @@ from ....session.consul_client.kv import KvStore
 from ....session.facts.diagnostics import HostDiagnostics, parse_host_diagnostics
 from ....session.ssh.fleet import Fleet, for_each_host
 from ....session.ssh.remote import Remote
+from ....storage.volumes.standby.drain import move_volumes_off, wait_for_copies
 from .. import drain
 from ..drain import evacuate
-from ..standbys import move_to_standbys, wait_for_standbys
 from .checks import healthy_revisions, maintenance_blockers, maintenance_order
 from .model import HostBaseline, RollingState, parse_rolling_state
 from .restart import caddy_has_routes
@@ -221,8 +221,7 @@ def _process_host(
             purpose=_PURPOSES[operation.command],
         )
     try:
-        if workload.standbys:
-            move_to_standbys(fleet, name, operation.command, allow_downtime=operation.allow_downtime)
+        move_volumes_off(fleet, workload, name, operation.command, allow_downtime=operation.allow_downtime)
         _require_evacuated(fleet, remote.host, baseline.drained)
         operation.work(remote, baseline)
     except RefusedError:
@@ -233,8 +232,7 @@ def _process_host(
     stays_drained = baseline.drained or _is_drained_by_operator(fleet, name, operation.command)
     if not stays_drained:
         drain.undrain_host(fleet, name)
-    if workload.standbys:
-        wait_for_standbys(fleet, name, operation.command, allow_downtime=operation.allow_downtime)
+    wait_for_copies(fleet, workload, name, operation.command, allow_downtime=operation.allow_downtime)
     return stays_drained
 
 

@@ -12,8 +12,8 @@ from fabfile.config.services import parser
 from fabfile.deploy.delivery import images
 from fabfile.deploy.delivery.images import extract_assets
 from fabfile.deploy.progress_views import ConsoleProgress
+from fabfile.session import images as session_images
 from fabfile.session.ssh.fleet import Fleet
-from fabfile.storage.volumes import transfer
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
@@ -46,7 +46,7 @@ def test_assets_are_extracted_and_missing_image_is_skipped(tmp_path: Path, monke
     (tmp_path / "docker").chmod(0o755)
     (tmp_path / "has").write_text("x:1\n")
     monkeypatch.setattr(images, "AGENT_ZIPAPP", str(tmp_path / "program"))
-    monkeypatch.setattr(transfer, "load_shell_script", lambda name: script_with_fakes(name, tmp_path))
+    monkeypatch.setattr(session_images, "load_shell_script", lambda name: script_with_fakes(name, tmp_path))
     services = parser.parse_services("services: {web: {image: 'x:2', port: 8080, assets: /a}}", Path("services.yml"))
     progress = RecordingProgress()
     with sshd() as server:
