@@ -31,7 +31,7 @@ from ..storage.backups.repositories import fetch_policy, list_backups, load_keyr
 from ..storage.backups.selection import select_source
 from ..storage.backups.target import Newest
 from ..storage.volumes.checks import require_host, require_placement
-from ..storage.volumes.operations import VolumeContext
+from ..storage.volumes.context import VolumeContext
 from .limits import Verdict
 from .verdict.record import DrillRecord, TimelineEvent
 

@@ -94,7 +94,7 @@ _COMMANDS = {
     "volume.download": "storage.backups.commands:download",
     "volume.key": "storage.backups.commands:key",
     "volume.rename": "storage.backups.commands:rename",
-    "volume.salvage": "storage.volumes.commands:salvage",
+    "volume.salvage": "storage.volumes.standby.commands:salvage",
     "volume.remove": "storage.volumes.commands:remove",
 }
 _DEVELOPER_PREFIXES = ("test", "docs", "bench.")

@@ -149,6 +149,19 @@ def test_only_the_kv_store_accesses_keys_and_transactions() -> None:
     assert users == [OPERATOR / "session/consul_client/kv.py"]
 
 
+def test_only_the_hold_claims_a_placement() -> None:
+    assert [path for path in sources(OPERATOR) if "claimed_by" in called_methods(path)] == [
+        OPERATOR / "storage/volumes/hold.py"
+    ]
+
+
+@pytest.mark.parametrize("module", ["backups/restore", "volumes/operations", "volumes/removal", "volumes/rename"])
+def test_volume_operations_leave_the_kind_to_select_volume(module: str) -> None:
+    path = OPERATOR / f"storage/{module}.py"
+    assert not called_methods(path) & {"standby_of", "group"}
+    assert not [name for name in imports(path) if ".standby" in name]
+
+
 def test_host_code_imports_only_bundled_libraries() -> None:
     """Hosts have the standard library, and the zipapp bundles dacite. A deploy installs the others on managers."""
     available = sys.stdlib_module_names | {"nexus_agents", "dacite"}

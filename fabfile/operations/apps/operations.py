@@ -29,8 +29,9 @@ from ...session.state.inventory import load_deployed_cluster
 from ...session.state.operations import ClusterVault
 from ...session.workspace.vault.service_secrets import app_secret_names, delete_secrets
 from ...storage.volumes import checks as volume_checks
+from ...storage.volumes.context import VolumeContext
 from ...storage.volumes.model import VolumeDirectory
-from ...storage.volumes.operations import VolumeContext, remove_volume
+from ...storage.volumes.removal import remove_volume
 from ...storage.volumes.risks import DataRisk, RiskKind
 from ...storage.volumes.store import survey_volumes
 from ...storage.volumes.users import VolumeUsers, wait_until_unused

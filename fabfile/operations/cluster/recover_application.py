@@ -38,8 +38,8 @@ from ...storage.backups.model import RecoveryPoint
 from ...storage.backups.restore import allow_empty_start, finish_restore, plan_restore, prepare_plan, restore_volume
 from ...storage.backups.restore_plan import RestoreOptions, RestorePlan, has_current_data
 from ...storage.volumes.commands import open_context
+from ...storage.volumes.context import VolumeContext
 from ...storage.volumes.model import named_volumes
-from ...storage.volumes.operations import VolumeContext
 from ...storage.volumes.risk_review import accept_risks, describe_accepted, show_risks
 from ...storage.volumes.risks import DataRisk, RiskKind
 from ..services.stops import resume_services, stop_for_recovery

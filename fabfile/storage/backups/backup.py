@@ -13,8 +13,9 @@ from ...common.errors import HostError, RefusedError
 from ...common.refusals import Refusal
 from ...session.consul_client.ownership import require_owner
 from ..volumes.checks import LayoutFeature
+from ..volumes.context import VolumeContext
 from ..volumes.model import Placement
-from ..volumes.operations import VolumeContext, fetch_layout
+from ..volumes.operations import fetch_layout
 from ..volumes.transfer import TransferProgress, pack_volume
 from .backup_file import BackupWriter
 from .host_runs import MissingAgentsError, export_volume, run_on_host

@@ -26,9 +26,10 @@ from ...session.consul_client.ownership import read_ownership
 from ...session.state.operations import push_history
 from ...session.workspace.maintenance_history import record_backup
 from ..volumes.checks import find_only_copy, plan_backup, refuse_replicated
-from ..volumes.commands import NAME_HELP, affected_services, downtime_note, load_volume, open_context, wait_for_services
+from ..volumes.commands import NAME_HELP, load_volume, open_context
+from ..volumes.context import VolumeContext
+from ..volumes.downtime import affected_services, downtime_note, wait_for_services
 from ..volumes.model import AWAITING_RESTORE, Placement
-from ..volumes.operations import VolumeContext
 from ..volumes.releases import describe_undone_releases, list_undone_releases
 from ..volumes.rename import prepare_rename, renaming
 from ..volumes.rename_plan import check_names

@@ -16,7 +16,7 @@ from ...common.errors import RefusedError
 from ...config.model.cluster import Cluster
 from ...health.queries import fetch_services_health
 from ...session.workspace.vault.backups import backup_master_key
-from ..volumes.operations import VolumeContext
+from ..volumes.context import VolumeContext
 from ..volumes.transfer import TransferProgress
 from .backup_file import BackupWriter, open_backup_for_writing
 from .host_runs import HostRunError, export_volume

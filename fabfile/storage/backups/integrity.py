@@ -31,7 +31,7 @@ from ...health.backups import finding_problems, findings_json
 from ...session.console.output import confirm
 from ...session.consul_client.ownership import require_owner
 from ..volumes.checks import plan_backup
-from ..volumes.operations import VolumeContext
+from ..volumes.context import VolumeContext
 from .backup import back_up_to_repositories, prepare_backup
 from .host_runs import BACKUP_RUNBOOK, HostRunError, describe_failure
 from .repositories import select_destinations

@@ -15,8 +15,8 @@ from ...common.refusals import Refusal
 from ...config.placement.capacity import Workload
 from ...config.placement.workers import Mismatch, find_mismatch
 from ..volumes.checks import require_placement
+from ..volumes.context import VolumeContext
 from ..volumes.model import VolumeSurvey
-from ..volumes.operations import VolumeContext
 from .repositories import fetch_policy
 
 

@@ -14,7 +14,7 @@ from nexus_agents.protocol.backups import archive_name, repository_name
 from ...common.errors import HostError, RefusedError
 from ...common.refusals import Refusal
 from ...session.consul_client.ownership import read_ownership
-from ..volumes.operations import VolumeContext
+from ..volumes.context import VolumeContext
 from ..volumes.rename_plan import Rename, RenameStage
 from .host_runs import run_on_host
 from .model import BackupListing

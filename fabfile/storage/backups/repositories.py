@@ -37,7 +37,7 @@ from ...session.consul_client.ownership import read_ownership
 from ...session.ssh.remote import Remote
 from ...session.workspace.vault import backups as vault_backups
 from ...session.workspace.vault.store import Vault
-from ..volumes.operations import VolumeContext
+from ..volumes.context import VolumeContext
 from .host_runs import HostRunError, run_on_host
 from .model import Archives, Backup, BackupListing, Source, Unreadable
 

@@ -20,13 +20,15 @@ from ...config.model.postgres import UPDATE_COMMAND, recipe_of
 from ...health.queries import fetch_services_health
 from ...session.consul_client.application_lock import ApplicationLock
 from ..volumes import operations
-from ..volumes.checks import VolumeChange, free_space_errors, require_single_host, select_dump_loader
+from ..volumes.checks import free_space_errors, require_single_host, select_dump_loader
+from ..volumes.context import VolumeContext
 from ..volumes.fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
-from ..volumes.model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
-from ..volumes.operations import VolumeContext
-from ..volumes.postgres import fetch_unchanged_database, load_command, start_generation, write_seed
+from ..volumes.kinds import select_volume
+from ..volumes.model import COMMITTING_RESTORE, Placement
+from ..volumes.plain import Volume
+from ..volumes.postgres import load_command
 from ..volumes.releases import list_undone_releases, record_undone_releases
-from ..volumes.transfer import check_matching_uids, pull_missing_images, run_volume_script
+from ..volumes.transfer import check_matching_uids, pull_missing_images
 from ..volumes.users import wait_until_unused
 from .backup_file import BackupReader
 from .host_runs import HostRunError, run_on_host
@@ -86,22 +88,10 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
         request = replace(request, writers=tuple(writers))
         if any(spec.engine and name in spec.pinned_volumes and recipe_of(spec) == 1 for spec in workload.specs.values()):
             warnings.append(f"the database's owner keeps the password in the backup until you run {UPDATE_COMMAND}")
-    if not (standby := survey.standby_of(name)):
-        operations.require_safe_layout(context, name, host, VolumeChange.REPLACE)
-    elif host != standby.record.active and standby.record.active not in survey.unavailable:
-        problem = f"{name} has a standby, so it is restored on {standby.record.active}"
-        raise RefusedError(Refusal.VOLUME_REPLICATED, problem, f"omit --host; afterwards: inv volume.move {name} {host}")
-    elif not _image_of(context, name, host):
-        warnings.append(f"{name} has no standby after this restore, until its application is deployed again")
+    warnings += select_volume(context, name).check_restore(host)
     if kind is SnapshotKind.FILES and placement.host != host and placement.host in survey.free:
         check_matching_uids(survey, name, context.fleet[placement.host], context.fleet[host])
     return Restore(placement=placement, host=host, request=request, warnings=tuple(filter(None, warnings)))
-
-
-def _image_of(context: VolumeContext, name: str, host: str) -> str:
-    """Return the application whose standby image has the volume's current data on the host, or an empty string."""
-    standby, directory = context.survey.standby_of(name), context.survey.directory(name, host)
-    return directory.image if standby and directory and standby.record.active == host else ""
 
 
 def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> RestorePlan:
@@ -224,14 +214,11 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
         HostError: A step failed. The volume has either all of its previous data or all of the backup.
     """
     name, target = restore.placement.name, context.fleet[restore.host]
+    volume = select_volume(context, name)
     with context.locked(name) as lock:
         holder, restore = lock.holder, replace(restore, placement=context.placements.refresh(restore.placement))
         # The lock was not held while the operator confirmed. Check for changes now, because staging can take hours.
-        if context.survey.group(name):
-            fetch_unchanged_database(context, name)
-        elif (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
-            message = f"{name}: another process has changed its placement"
-            raise RefusedError(Refusal.CONCURRENT_CHANGE, message, "run the same command again")
+        volume.require_unchanged(restore.placement)
         if restore.pending:
             context.kv_store.put(keys.PENDING_RESTORES.of(name), restore.pending)
         else:
@@ -240,16 +227,13 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
             pull_missing_images(context.survey, name, target, context.report)
         with operations.staging_area(target, name):
             _stage(context, restore, holder.id, content)
-            if app := _image_of(context, name, restore.host):
-                context.standby_volumes(app).run(restore.host, "stage", name, f".incoming-{name}-{holder.id}")
-                run_volume_script(target, "clean", name)
+            volume.stage(restore.host, holder.id)
             if live := live_destinations(context, name):  # so that another restore can undo this one
                 upload_wal(context.fleet[context.survey.placements[name].host], name, live, context.report)
             stopped_at = context.placements.stopped_at([name])
-            _commit(context, restore, lock)
+            _commit(context, volume, restore, lock)
         _retire_old_copy(context, restore)
-    if app:
-        context.standby_volumes(app).warn_unless_current()
+    volume.wait_for_copy(restore.host)
     report_restore(context, name)
     return stopped_at
 
@@ -281,47 +265,23 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
         context.report(f"warning: {sanitize_line(warning)}")
 
 
-def _commit(context: VolumeContext, restore: Restore, lock: ApplicationLock) -> None:
-    placement, name, target = restore.placement, restore.placement.name, context.fleet[restore.host]
-    is_replicated = bool(context.survey.group(name))
-    if is_replicated:  # the primary may have moved the backups to another member
-        placement = replace(context.placements.get(name) or placement, host=restore.host)
+def _commit(context: VolumeContext, volume: Volume, restore: Restore, lock: ApplicationLock) -> None:
+    name, placement = volume.name, volume.placement_to_hold(restore.placement)
     is_lost = needs_fence(context.survey, placement)
-    with context.hold(placement, lock, wait=not is_lost) as held:
-        is_fenced = is_lost and context.survey.services(name)
-        current = fence_volume(context.servers, context.survey, held, context.report) if is_fenced else held
+    with context.holding(placement, lock, wait=not is_lost) as hold:
+        if is_lost and context.survey.services(name):
+            fence_volume(context.servers, context.survey, hold, name, context.report)
         if restore.host != placement.host:  # a target that was fenced earlier may still run the services on a stale copy
-            wait_until_unused(target, name, context.users(name), context.report)
-            current = context.placements.begin_switch(current)
-        elif current.hold not in PERSISTENT_HOLDS:  # a rerun would replace what the services write after a failure
-            current = context.placements.write(current, current.host, COMMITTING_RESTORE)
+            wait_until_unused(context.fleet[restore.host], name, context.users(name), context.report)
+            hold.begin_switch()
+        else:  # a rerun would replace what the services write after a failure
+            hold.make_persistent(COMMITTING_RESTORE)
         record_undone_releases(context, name, restore.plan.source.at if restore.plan else None)
-        _replace_data(context, name, restore.host, lock.holder.id)
-        if is_replicated:
-            start_generation(context, name, restore.host)
-        if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
+        volume.commit(restore.host, lock.holder.id)
+        if restore.pending:  # before the hold is lifted, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
             context.kv_store.put(keys.PENDING_RESTORES.of(name), committed)
-        context.placements.write(replace(current, restore_id=lock.holder.id), restore.host, None)
-
-
-def _replace_data(context: VolumeContext, name: str, host: str, copy_id: str) -> None:
-    """Replace the volume's data with the staged copy.
-
-    A volume with a standby keeps the standby only if the replaced directory is in the active host's standby image.
-    """
-    if app := _image_of(context, name, host):
-        volumes = context.standby_volumes(app)
-        volumes.run(host, "commit", name)
-        # Start a new generation, so that the standby cannot take over before it has the restored data.
-        record = volumes.read_record()
-        volumes.apply(volumes.change(record, replace(record, retains_copies=False)), [host])
-        return
-    if standby := context.survey.standby_of(name):
-        context.standby_volumes(standby.app).forget([name], retain=True)
-    for line in run_volume_script(context.fleet[host], "commit", name, copy_id, operations.old_copy_suffix("replaced")):
-        copy = line.removeprefix("saved ")
-        context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
+        hold.write(replace(hold.placements[name], restore_id=lock.holder.id).active_on(restore.host))
 
 
 def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:
@@ -338,8 +298,7 @@ def allow_empty_start(context: VolumeContext, name: str) -> None:
     """Let the services of a volume whose data is lost start with an empty volume. The operator must have accepted this."""
     context.placements.delete_data_markers(name)
     if placement := context.placements.get(name):
-        if context.survey.group(name) and (layout := fetch_unchanged_database(context, name).layout):
-            write_seed(context.fleet[placement.host], name, layout.generation, may_create=True)
+        select_volume(context, name).allow_empty(placement.host)
         context.placements.write(placement, placement.host, None)
 
 

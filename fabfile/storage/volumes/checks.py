@@ -89,7 +89,7 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
         RefusedError: The volumes cannot move to the host.
     """
     held = survey.placements.get(name)
-    if not (held and held.hold is not None and held.host == host):  # such a move only releases the hold
+    if not (held and held.hold is not None and held.host == host):  # such a move only lifts the hold
         refuse_replicated(survey, name, "be moved", "inv host.remove HOST gives that host's member to a spare worker")
     placement, target = require_placement(survey, name), require_host(cluster, host)
     others = [other for volume in colocated_volumes(survey.specs, name)[1:] if (other := survey.placement(volume))]
@@ -258,11 +258,13 @@ def refuse_replicated(survey: VolumeSurvey, name: str, action: str, hint: str) -
         raise RefusedError(Refusal.VOLUME_REPLICATED, problem, hint)
 
 
-def refuse_standby(survey: VolumeSurvey, name: str, action: str) -> None:
-    """Raise RefusedError if the volume has a standby. `action` completes "it cannot ...", as in "be renamed"."""
+def require_renamable(survey: VolumeSurvey, name: str) -> None:
+    """Raise RefusedError unless the volume is a plain directory on a single host."""
+    require_single_host(survey, name)
+    refuse_replicated(survey, name, "be renamed", "deploy with `replicas: 1`, rename it, then deploy with `replicas: 3`")
     if survey.standby_of(name):
         hint = "remove `standby` from its services' volumes and deploy; run this again; then add it again and deploy"
-        raise RefusedError(Refusal.VOLUME_REPLICATED, f"{name} has a standby, so it cannot {action}", hint)
+        raise RefusedError(Refusal.VOLUME_REPLICATED, f"{name} has a standby, so it cannot be renamed", hint)
 
 
 def require_host(cluster: Cluster, name: str) -> Host:
@@ -369,5 +371,5 @@ def _layout_obstacle(name: str, finding: LayoutFinding, change: VolumeChange) ->
 
 
 def lacks_quorum(survey: VolumeSurvey, name: str) -> bool:
-    """Return whether the volume is replicated, and too few members are available for it to have a standby."""
+    """Return whether the volume is replicated, and too few members are available for its leader to have a replica."""
     return bool(survey.group(name)) and len(survey.available_members(name)) < majority(MEMBERS)

@@ -24,8 +24,8 @@ from ...session.consul_client.api import Consul, query_first_server
 from ...session.consul_client.kv import KvStore
 from ...session.ssh.errors import command_error
 from ...session.ssh.remote import Remote
+from .hold import Hold
 from .model import Placement, VolumeSurvey, named_volumes
-from .store import PlacementStore
 from .transfer import run_volume_script
 
 FENCE_TIMEOUT = 90.0  # seconds; covers the election of a new primary, and the detection of another dead host
@@ -112,25 +112,25 @@ def evaluate_fence(values: KvView, live: Collection[str], placement: Placement, 
 
 
 def fence_volume(
-    servers: Sequence[Remote], survey: VolumeSurvey, held: Placement, report: Callable[[str], None]
-) -> Placement:
-    """Fence the host of a held volume, wait until the other hosts enforce the fence, and return the new placement.
+    servers: Sequence[Remote], survey: VolumeSurvey, hold: Hold, name: str, report: Callable[[str], None]
+) -> None:
+    """Fence the host of a held volume, and wait until the other hosts enforce the fence.
 
-    Safe to repeat. Releasing the hold on the same host lifts the fence.
+    Safe to repeat. Lifting the hold on the same host also lifts the fence.
 
     Raises:
         HostError: The fence did not take effect within FENCE_TIMEOUT.
     """
+    held = hold.placements[name]
     host = held.host
-    report(f"{held.name}: fencing {host}")
-    fenced = PlacementStore(servers).write(replace(held, fenced=tuple(sorted({*held.fenced, host}))), host, held.hold)
-    state = _wait_for_fence(servers, survey, fenced)
-    report(f"{held.name}: {host} is fenced, and gets no traffic for it from the cluster")
+    report(f"{name}: fencing {host}")
+    hold.write(replace(held, fenced=tuple(sorted({*held.fenced, host}))))
+    state = _wait_for_fence(servers, survey, hold.placements[name])
+    report(f"{name}: {host} is fenced, and gets no traffic for it from the cluster")
     if state.is_running:
         report(f"warning: {host} has not stopped its stale copy yet; restart its nexus-worker, or power it off")
     if state.down:
         report(f"warning: hosts that are down enforce the fence only after they reconnect: {', '.join(state.down)}")
-    return fenced
 
 
 def _wait_for_fence(servers: Sequence[Remote], survey: VolumeSurvey, placement: Placement) -> FenceState:

@@ -24,10 +24,10 @@ from ...common.formatting import format_local_time, sanitize_line
 from ...config.model.application import list_applications
 from ...config.model.service import OLD_COPY_PATTERN, Published
 
-VolumeKind = Literal["pinned", "shared", "per-host", "replicated"]
+VolumeScope = Literal["pinned", "shared", "per-host", "replicated"]
 AWAITING_RESTORE = "its directory is empty until its backup is restored"
 COMMITTING_RESTORE = "volume.restore has not finished switching to the restored data"
-PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE, RENAMING)  # a failed command does not release these
+PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE, RENAMING)  # a failed command does not lift these
 _STOPPED_STATES = ("inactive", "failed")  # the unit is not running; the worker's assignment determines whether it will start
 
 
@@ -44,7 +44,7 @@ class Placement:
         fenced: The hosts that may still run the volume's services on a stale copy; see the `fence` module.
         restore_id: Identifies the last restore. A new value makes a backup due.
         session: The Consul session of the lock under which the hold was set.
-        is_releasable: Whether the primary releases the hold if that session ends.
+        ends_with_lock: Whether the primary lifts the hold if that session ends.
     """
 
     name: str
@@ -56,7 +56,7 @@ class Placement:
     fenced: tuple[str, ...] = ()
     restore_id: str = ""
     session: str = ""
-    is_releasable: bool = False
+    ends_with_lock: bool = False
 
     def claimed_by(self, command: str, session: str, *, is_serving: bool) -> Placement:
         """Return the placement with the details of the hold that a command is about to set.
@@ -64,8 +64,21 @@ class Placement:
         Args:
             is_serving: Whether the services could run on this host if the volume were not held.
         """
-        is_releasable = is_serving and self.index != 0 and (self.hold is None or self.is_releasable)
-        return replace(self, command=command, session=session, is_releasable=is_releasable)
+        ends_with_lock = is_serving and self.index != 0 and (self.hold is None or self.ends_with_lock)
+        return replace(self, command=command, session=session, ends_with_lock=ends_with_lock)
+
+    def held_on(self, host: str, reason: str, now: float) -> Placement:
+        """Return the placement on `host` with a hold. An existing hold keeps its start time. `now` is the Unix time."""
+        return replace(self, host=host, hold=reason, since=self.since or round(now, 3))
+
+    def active_on(self, host: str) -> Placement:
+        """Return the placement on `host`, which must have the data, without any hold and without a fence of that host."""
+        return replace(self, host=host, hold=None, since=0, fenced=tuple(other for other in self.fenced if other != host))
+
+    def moved_to(self, host: str) -> Placement:
+        """Return `active_on(host)`, except that one of PERSISTENT_HOLDS stays."""
+        moved = self.active_on(host)
+        return replace(moved, hold=self.hold, since=self.since) if self.hold in PERSISTENT_HOLDS else moved
 
     def value(self) -> VolumePlacement:
         """Return the value to store in the KV entry."""
@@ -76,7 +89,7 @@ class Placement:
                 since=self.since,
                 command=self.command,
                 session=self.session,
-                releasable=self.is_releasable and self.hold not in PERSISTENT_HOLDS,
+                releasable=self.ends_with_lock and self.hold not in PERSISTENT_HOLDS,
             )
         return VolumePlacement(host=self.host, hold=hold, fenced=self.fenced, restore_id=self.restore_id)
 
@@ -164,9 +177,9 @@ class VolumeSurvey:
         directory = self.directory(placement.name, placement.host)
         return directory.size if directory else 0
 
-    def services(self, name: str, kind: VolumeKind = "pinned") -> tuple[str, ...]:
-        """Return the names of the services that use the volume. See `named_volumes` for `kind`."""
-        return tuple(sorted({spec.name for spec in self.specs if name in named_volumes(spec, kind)}))
+    def services(self, name: str, scope: VolumeScope = "pinned") -> tuple[str, ...]:
+        """Return the names of the services that use the volume. See `named_volumes` for `scope`."""
+        return tuple(sorted({spec.name for spec in self.specs if name in named_volumes(spec, scope)}))
 
     def group(self, name: str) -> str:
         """Return the name of the service whose members replicate the volume, or an empty string."""
@@ -246,18 +259,18 @@ class VolumeState:
         }
 
 
-def named_volumes(spec: ServiceSpec, kind: VolumeKind = "pinned") -> set[str]:
-    """Return the service's named volumes of one kind.
+def named_volumes(spec: ServiceSpec, scope: VolumeScope = "pinned") -> set[str]:
+    """Return the service's named volumes of one scope.
 
     Args:
-        kind: `pinned` (on a single host), `shared` (one directory for all workers), `per-host` (a separate directory
+        scope: `pinned` (on a single host), `shared` (one directory for all workers), `per-host` (a separate directory
             on each worker, with `replicas: all`), or `replicated` (a copy for each member of a group).
     """
-    own_kind = "replicated" if spec.is_member else "per-host" if spec.replicas.all else "pinned"
+    own_scope = "replicated" if spec.is_member else "per-host" if spec.replicas.all else "pinned"
     names = set()
     for volume in spec.volumes:
-        volume_kind = "shared" if volume.shared else own_kind
-        if volume_kind == kind and volume.is_named:
+        volume_scope = "shared" if volume.shared else own_scope
+        if volume_scope == scope and volume.is_named:
             names.add(volume.source)
     return names
 
@@ -306,7 +319,7 @@ def parse_placement(name: str, placement: VolumePlacement, index: int) -> Placem
         fenced=placement.fenced,
         restore_id=placement.restore_id,
         session=hold.session,
-        is_releasable=hold.releasable,
+        ends_with_lock=hold.releasable,
     )
 
 

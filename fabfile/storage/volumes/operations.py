@@ -1,4 +1,4 @@
-"""Hold, move and remove volumes.
+"""Move, adopt and clean up the plain directories of volumes.
 
 An operation first quiesces the volume: it locks the volume's application, sets a hold, and waits until nothing on the host
 uses the data. If the operation is interrupted at any point, the recorded host still has a complete copy.
@@ -8,130 +8,21 @@ See docs/development/operations.md.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ...common.formatting import format_file_timestamp
 from ...common.refusals import Refusal
-from ...config.model.service import Services
-from ...session.consul_client.application_lock import ApplicationLock, application_lock
-from ...session.consul_client.kv import KvStore
-from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet, for_each_host
-from ...session.ssh.remote import Remote, guarded_by
+from ...session.ssh.fleet import for_each_host
+from ...session.ssh.remote import Remote
 from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
-from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, colocated_volumes, volume_owners
-from .standby.operations import StandbyVolumes
-from .store import PlacementStore
+from .context import VolumeContext
+from .model import Placement
 from .transfer import TransferProgress, copy_volume, run_volume_script
-from .users import VolumeUsers, find_volume_users, wait_until_unused
-
-
-@dataclass(frozen=True, slots=True)
-class VolumeContext:
-    """The connections and state that every volume operation needs.
-
-    Attributes:
-        servers: The reachable managers.
-        command: The running command, as shown to other operators.
-        report: Called with each progress message.
-        services: The services from services.yml.
-    """
-
-    fleet: Fleet
-    servers: Sequence[Remote]
-    survey: VolumeSurvey
-    command: str
-    report: Callable[[str], None]
-    services: Services
-
-    @property
-    def kv_store(self) -> KvStore:
-        return KvStore(self.servers)
-
-    @property
-    def placements(self) -> PlacementStore:
-        return PlacementStore(self.servers)
-
-    @contextmanager
-    def locked(self, *names: str) -> Iterator[ApplicationLock]:
-        """Hold the locks of the applications that own the volumes. Waits for running deploys of these applications.
-
-        A host cannot check a Consul session, so each command and request in the block first verifies that the locks
-        are still held.
-
-        Raises:
-            LockBusyError: A command is changing the hosts, or a volume of the same application.
-            RefusedError: Another service has started to use one of the volumes since the survey.
-        """
-        published = fetch_published_services(self.servers)
-        owners = {app for name in names for app in volume_owners(name, published, self.survey.specs)}
-        with ExitStack() as stack:
-            for app in sorted(owners):
-                lock = application_lock(self.servers, app, self.command, self.report, changes_volumes=True)
-                held = stack.enter_context(lock)
-                stack.enter_context(guarded_by(held.check))
-            desired = self.kv_store.read(keys.DESIRED_SERVICES)
-            for name in names:
-                if _mounted_by(desired.services.values() if desired else (), name) - _mounted_by(self.survey.specs, name):
-                    problem = f"{name}: another process has changed its services"
-                    raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
-            yield held
-
-    @contextmanager
-    def quiesce(self, placement: Placement) -> Iterator[tuple[Placement, str]]:
-        """Stop all use of the volume while the block runs. Yield the held placement and an ID for staged copies.
-
-        A host that is dead or no longer in hosts.yml is not contacted.
-        """
-        with (
-            self.locked(placement.name) as lock,
-            self.hold(placement, lock, wait=placement.host in self.survey.free) as held,
-        ):
-            yield held, lock.holder.id
-
-    def hold(self, placement: Placement, lock: ApplicationLock, *, wait: bool) -> AbstractContextManager[Placement]:
-        """Return a context manager that holds the volume. See `hold_volume`.
-
-        Args:
-            lock: The application's lock, which the caller has acquired.
-            wait: Whether to wait until the volume's host confirms that the volume is unused.
-        """
-        remote = self.fleet[placement.host] if wait else None
-        placement, stored = self.placements.refresh(placement), self.placements.all()
-        # If a volume that the services also need has already moved, they cannot run here again.
-        hosts = {stored[name].host for name in colocated_volumes(self.survey.specs, placement.name)[1:] if name in stored}
-        has_data = any(
-            self.survey.directory(placement.name, h) for h in (placement.host, *self.survey.members(placement.name))
-        )
-        claimed = placement.claimed_by(
-            self.command, lock.session, is_serving=wait and has_data and hosts <= {placement.host}
-        )
-        return hold_volume(self.placements, claimed, remote, self.hold_reason(lock), self.users(placement.name), self.report)
-
-    def hold_reason(self, lock: ApplicationLock) -> str:
-        """Return the reason of this command's holds, as shown to other operators."""
-        return f"{self.command} ({lock.holder.owner})"
-
-    def standby_volumes(self, app: str) -> StandbyVolumes:
-        """Return the operations on an application's standby volumes."""
-        return StandbyVolumes(
-            fleet=self.fleet, servers=self.servers, app=app, survey=self.survey, command=self.command, report=self.report
-        )
-
-    def users(self, name: str) -> VolumeUsers:
-        """Return the services and database members that use the volume, with their longest stop timeout."""
-        services = self.survey.services(name) + self.survey.services(name, "replicated")
-        return VolumeUsers(services, self.survey.stop_timeout(name))
-
-
-def _mounted_by(specs: Iterable[ServiceSpec], volume: str) -> set[str]:
-    return {spec.name for spec in specs if any(mount.source == volume for mount in spec.volumes)}
+from .users import find_volume_users, wait_until_unused
 
 
 def require_safe_layout(context: VolumeContext, name: str, host: str, change: VolumeChange) -> None:
@@ -173,7 +64,7 @@ def move_volumes(context: VolumeContext, placements: Sequence[Placement], host: 
 def move_volume(context: VolumeContext, placement: Placement, host: str) -> None:
     """Copy the volume to the host, verify the copy, and update the placement. The old copy is renamed and retained."""
     source, target, name = context.fleet[placement.host], context.fleet[host], placement.name
-    with context.quiesce(placement) as (held, copy_id):
+    with context.quiesce(placement) as (hold, copy_id):
         with staging_area(target, name):
             copy_volume(source, target, name, copy_id, TransferProgress(context.survey.size(placement), context.report))
             context.report(f"{name}: copied; verifying checksums")
@@ -182,9 +73,9 @@ def move_volume(context: VolumeContext, placement: Placement, host: str) -> None
                 raise HostError(source.host.name, f"{name} came into use during the copy: {usage}", "inv events")
             if host in placement.fenced:
                 wait_until_unused(target, name, context.users(name), context.report)
-            held = context.placements.begin_switch(held)
+            hold.begin_switch()
             run_volume_script(target, "commit", name, copy_id, old_copy_suffix("moved"))
-        context.placements.write(held, host, None)
+        hold.write(hold.placements[name].active_on(host))
         context.report(f"{name}: now placed on {host}")
         rename_old_copies(context, name, [source])
 
@@ -207,65 +98,22 @@ def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
     """Clean up after an interrupted command, leaving the volume on its recorded host.
 
     Returns:
-        Whether there was a hold to release, a placement to record, or a stale copy to rename.
+        Whether there was a hold to lift, a placement to record, or a stale copy to rename.
     """
     active = {placement.host, *context.survey.members(placement.name)}
     stale_hosts = [d.host for d in context.survey.directories if d.name == placement.name and d.host not in active]
-    with context.locked(placement.name):
-        held = (
-            context.placements.write(placement, placement.host, None)
-            if not placement.index
-            else release_hold(context.placements, placement.name)
-        )
+    with context.locked(placement.name) as lock:
+        current = context.placements.get(placement.name) if placement.index else placement
+        is_changed = current is not None and (current.hold is not None or not current.index)
+        if current and is_changed:  # this is how an operator ends even one of PERSISTENT_HOLDS
+            context.new_hold(current, lock).write(current.active_on(current.host))
         context.kv_store.delete(keys.PENDING_RESTORES.of(placement.name))
         rename_old_copies(context, placement.name, [context.fleet[host] for host in stale_hosts])
         for_each_host(
             (r for r in context.fleet if r.host.name in context.survey.free),
             lambda r: run_volume_script(r, "clean", placement.name),
         )
-    return bool(held or stale_hosts)
-
-
-def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement: Placement | None) -> None:
-    """Delete the directory, and the placement if one is given. Raises RefusedError if the volume is still in use."""
-    if placement and directory.host not in context.survey.free:  # the host has been removed from the cluster
-        with context.locked(directory.name):
-            _forget_standby(context, directory.name, retain=True)
-            context.placements.delete_data_markers(directory.name)
-            context.placements.delete(placement)
-        return
-    remote = context.fleet[directory.host]
-    if not (directory.image or (placement and context.survey.standby_of(directory.name))):
-        require_safe_layout(context, directory.name, directory.host, VolumeChange.REMOVE)
-    if usage := find_volume_users(remote, directory.name, ()):
-        raise RefusedError(
-            Refusal.VOLUME_IN_USE, f"{directory.name} is in use on {directory.host}: {usage}", "inv volume.list"
-        )
-    if placement is None:
-        with context.locked(directory.name):
-            _drop(context, directory)
-            context.placements.delete_data_markers(directory.name, directory.host)
-        return
-    with context.quiesce(placement) as (held, _):
-        held = context.placements.begin_switch(held)
-        if directory.image:
-            _drop(context, directory)
-        _forget_standby(context, directory.name, retain=False)
-        run_volume_script(remote, "drop", directory.name)
-        context.placements.delete_data_markers(directory.name)
-        context.placements.delete(held)
-
-
-def _drop(context: VolumeContext, directory: VolumeDirectory) -> None:
-    if directory.image:
-        context.standby_volumes(directory.image).run(directory.host, "drop", directory.name)
-    else:
-        run_volume_script(context.fleet[directory.host], "drop", directory.name)
-
-
-def _forget_standby(context: VolumeContext, name: str, *, retain: bool) -> None:
-    if standby := context.survey.standby_of(name):
-        context.standby_volumes(standby.app).forget([name], retain=retain)
+    return is_changed or bool(stale_hosts)
 
 
 @contextmanager
@@ -316,52 +164,3 @@ def rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remot
 def old_copy_suffix(reason: str) -> str:
     """Return the timestamped suffix for a directory that is being renamed to an old copy."""
     return f"{reason}-{format_file_timestamp(time.time())}"
-
-
-@contextmanager
-def hold_volume(
-    store: PlacementStore,
-    placement: Placement,
-    remote: Remote | None,
-    reason: str,
-    users: VolumeUsers,
-    report: Callable[[str], None],
-) -> Iterator[Placement]:
-    """Hold the volume while the block runs, and release it afterwards. Only PERSISTENT_HOLDS outlast a failure.
-
-    An existing hold is taken over. The caller has the application's lock, so no other command can be relying on that hold.
-    The primary may release the hold if this command dies, so the block must call `begin_switch` before it changes data.
-
-    Args:
-        remote: The volume's host, which must confirm that the volume is unused. None if the host is dead.
-    """
-    held = store.write(placement, placement.host, placement.hold if placement.hold in PERSISTENT_HOLDS else reason)
-    try:
-        if remote:
-            wait_until_unused(remote, placement.name, users, report)
-        yield held
-    except BaseException:
-        release_hint = f"inv volume.move {placement.name} {placement.host} releases it"
-        try:
-            if remote:
-                # The directory must be back in place before services start.
-                run_volume_script(remote, "clean", placement.name)
-            if (current := store.get(placement.name)) and current.hold in PERSISTENT_HOLDS:
-                report(f"{placement.name} is still held until a restore finishes, or {release_hint}")
-            elif not placement.index:  # there was no placement before
-                store.delete(held)
-            else:
-                release_hold(store, placement.name)
-        except NexusError as error:
-            report(f"{placement.name} may still be held ({error.first_line}); if so, {release_hint}")
-        raise
-    release_hold(store, placement.name)
-
-
-def release_hold(store: PlacementStore, name: str) -> bool:
-    """Release the volume's hold, so that its services can start on its current host. Return whether it was held."""
-    current = store.get(name)
-    if current is None or current.hold is None:
-        return False
-    store.write(current, current.host, None)
-    return True

@@ -14,6 +14,7 @@ import re
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from typing import override
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.postgres import BACKUP_SCRIPT
@@ -28,8 +29,10 @@ from ...config.model.service import Services
 from ...session.consul_client.published_services import desired_services_value, fetch_published_services, parse_published
 from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
-from .model import parse_volume_listing
-from .operations import VolumeContext, old_copy_suffix
+from .context import VolumeContext
+from .model import Placement, parse_volume_listing
+from .operations import old_copy_suffix
+from .plain import Volume
 from .transfer import run_volume_script
 from .users import VolumeUsers, wait_until_unused
 
@@ -91,7 +94,7 @@ def read_disk(remote: Remote, volume: str) -> Disk:
 
 
 def load_command(services: Services, name: str) -> tuple[str, ...]:
-    """Return the `restore` command of a database from this release of Nexus Ops.
+    """Return the `restore` command of a database from this version of Nexus Ops.
 
     The command includes its script, so it also works before the cluster is upgraded. Its arguments are the extensions in
     `services`, because the spec lists only the extensions with which the database last started.
@@ -132,7 +135,34 @@ def retire_copies(remotes: Iterable[Remote], volume: str, report: Reporter, serv
             report(f"warning: an old copy of {volume} keeps its name: {error.first_line}")
 
 
-def fetch_unchanged_database(context: VolumeContext, volume: str) -> Database:
+@dataclass(frozen=True, slots=True)
+class ReplicatedVolume(Volume):
+    """A volume of which each member of a database has a copy. Its placement names the host that takes the backups.
+
+    `checks` refuses to move or remove it. A move to its own host only lifts a hold, as for a plain directory.
+    """
+
+    @override
+    def require_unchanged(self, planned: Placement) -> None:
+        _fetch_unchanged_database(self.context, self.name)
+
+    @override
+    def placement_to_hold(self, planned: Placement) -> Placement:
+        # The plan names the member that is restored. The primary may since have moved the backups to another one.
+        return replace(self.context.placements.get(self.name) or planned, host=planned.host)
+
+    @override
+    def commit(self, host: str, copy_id: str) -> None:
+        super().commit(host, copy_id)
+        _start_generation(self.context, self.name, host)
+
+    @override
+    def allow_empty(self, host: str) -> None:
+        if layout := _fetch_unchanged_database(self.context, self.name).layout:
+            write_seed(self.context.fleet[host], self.name, layout.generation, may_create=True)
+
+
+def _fetch_unchanged_database(context: VolumeContext, volume: str) -> Database:
     """Return the volume's database. Raises RefusedError if it has been deployed or restored since the survey."""
     name = context.survey.group(volume)
     database = find_databases(fetch_published_services(context.servers).services.values()).get(name)
@@ -141,12 +171,12 @@ def fetch_unchanged_database(context: VolumeContext, volume: str) -> Database:
     return database
 
 
-def start_generation(context: VolumeContext, volume: str, host: str) -> None:
+def _start_generation(context: VolumeContext, volume: str, host: str) -> None:
     """Start a new generation of the database from the host's copy, and retire the other members' copies.
 
     The caller must hold the application's lock, and must have set a hold on the volume.
     """
-    database = fetch_unchanged_database(context, volume)
+    database = _fetch_unchanged_database(context, volume)
     assert database.layout is not None  # noqa: S101  the volume has members
     layout = replace(database.layout, generation=next_generation(time.time(), database.layout.generation))
     write_seed(context.fleet[host], volume, layout.generation)

@@ -18,7 +18,7 @@ from nexus_agents.protocol.restores import UndoneRelease
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...session.consul_client.kv import KvStore
-from .operations import VolumeContext
+from .context import VolumeContext
 from .standby.operations import StandbyVolumes
 
 _Context = VolumeContext | StandbyVolumes

@@ -15,7 +15,9 @@ from ...common.refusals import Refusal
 from ...session.consul_client.application_lock import ApplicationLock
 from ...session.consul_client.kv import Delete, KvConflictError, Put
 from .checks import VolumeChange
-from .operations import VolumeContext, require_safe_layout
+from .context import VolumeContext
+from .hold import put_placement
+from .operations import require_safe_layout
 from .rename_plan import Rename, RenameStage, plan_rename, record_prefixes, renamed_records
 from .transfer import run_volume_script
 from .users import VolumeUsers, wait_until_unused
@@ -81,14 +83,14 @@ def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) 
     key, marker = keys.VOLUMES.of(plan.new), keys.VOLUME_MARKERS.of(source.host, plan.new)
     users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
     is_new = plan.stage is RenameStage.NOT_STARTED
-    claimed = context.placements.refresh(source).claimed_by(context.command, lock.session, is_serving=True)
+    hold = context.new_hold(context.placements.refresh(source), lock)
     try:
-        held = context.placements.write(claimed, source.host, context.hold_reason(lock) if is_new else RENAMING)
+        hold.take(source.host, command=context.command, reason=context.hold_reason(lock), is_serving=True)
         wait_until_unused(remote, source.name, users, context.report)
-        value = replace(held, hold=RENAMING).value()
+        held = replace(hold.placements[source.name], hold=RENAMING)
         # The marker stops the worker from creating an empty directory, even if a restored Consul snapshot drops the hold.
-        added = Put(key, value), Put(marker, True)
-        context.kv_store.transact((lock.fence, Put(keys.VOLUMES.of(source.name), value, index=held.index), *added))
+        added = Put(key, held.value()), Put(marker, True)
+        context.kv_store.transact((lock.fence, put_placement(held), *added))
     except BaseException:
         if is_new:
             with suppress(NexusError):
@@ -98,13 +100,13 @@ def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) 
 
 def _switch(context: VolumeContext, plan: Rename) -> None:
     old, remote = plan.source.name, context.fleet[plan.source.host]
-    key, released = keys.VOLUMES.of(plan.new), replace(plan.source, hold=None).value()
+    key, lifted = keys.VOLUMES.of(plan.new), replace(plan.source, hold=None).value()
     try:
         run_volume_script(remote, "rename", old, plan.new)
         for remaining in reversed(range(_MAX_ATTEMPTS)):
             values = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
             try:
-                return _write(context, {**renamed_records(values, old, plan.new), key: released}, values)
+                return _write(context, {**renamed_records(values, old, plan.new), key: lifted}, values)
             except KvConflictError:  # other applications publish to the same keys
                 if not remaining:
                     raise

@@ -21,7 +21,7 @@ from ...common.errors import InputError, RefusedError
 from ...common.formatting import quote_value, sanitize_line
 from ...common.refusals import Refusal
 from ...config.model.versions import is_rolled_back, version_digest
-from .checks import plan_backup, refuse_replicated, refuse_standby, require_single_host
+from .checks import plan_backup, require_renamable
 from .model import PERSISTENT_HOLDS, Placement, VolumeSurvey
 
 _MAX_NAME_LENGTH = 63  # as in services.yml
@@ -85,9 +85,7 @@ def plan_rename(survey: VolumeSurvey, values: KvView, *, old: str, new: str, com
     source, target = survey.placements.get(old), survey.placements.get(new)
     if target and target.hold is None and not _exists(survey, old):
         return None
-    require_single_host(survey, old)
-    refuse_replicated(survey, old, "be renamed", "deploy with `replicas: 1`, rename it, then deploy with `replicas: 3`")
-    refuse_standby(survey, old, "be renamed")
+    require_renamable(survey, old)
     if source and target and (source.hold, source.command) == (RENAMING, command):
         stage = RenameStage.HELD if (target.hold, target.command) == (RENAMING, command) else RenameStage.COMMITTED
     else:

@@ -62,32 +62,21 @@ class PlacementStore:
     def write(self, before: Placement, host: str, hold: str | None) -> Placement:
         """Set the host and the hold of a placement, and return the stored result.
 
-        The other details of a hold are preserved. A `hold` of None releases it and lifts any fence of `host`.
+        A `hold` of None lifts the hold and any fence of `host`. A command that holds the volume writes through its `Hold`.
 
         Raises:
             RefusedError: Another process has changed the entry since `before` was read.
         """
-        after = replace(before, host=host, hold=hold, since=0 if hold is None else before.since or round(time.time(), 3))
-        if hold is None:  # the host's copy becomes the active one
-            after = replace(after, fenced=tuple(other for other in after.fenced if other != host))
+        after = before.active_on(host) if hold is None else before.held_on(host, hold, time.time())
         self._kv.put(keys.VOLUMES.of(before.name), after.value(), index=before.index)
         stored = self.get(before.name)  # the write may have succeeded even if a response was lost
         if stored is None or stored.value() != after.value():
-            problem = f"{before.name}: another process has changed its placement"
-            raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "inv volume.list")
+            raise placement_conflict(before.name)
         return stored
 
-    def begin_switch(self, held: Placement) -> Placement:
-        """Make the hold outlast this command, and return the stored result. Call this before changing data on a host.
-
-        Raises:
-            RefusedError: The hold has ended, so the services may have written since they were stopped.
-        """
-        return self.write(replace(held, is_releasable=False), held.host, held.hold)
-
     def refresh(self, placement: Placement) -> Placement:
-        """Return the stored placement if its only change is that the primary has released its hold, or else `placement`."""
-        current = self.get(placement.name) if placement.is_releasable else None
+        """Return the stored placement if its only change is that the primary has lifted its hold, or else `placement`."""
+        current = self.get(placement.name) if placement.ends_with_lock else None
         return current if current and current.value() == replace(placement, hold=None).value() else placement
 
     def stopped_at(self, names: Collection[str]) -> float:
@@ -109,6 +98,11 @@ class PlacementStore:
         for marked_host, volume in keys.VOLUME_MARKERS.names_in(self._kv.list_keys(keys.REPORTS)):
             if volume == name and host in ("", marked_host):
                 self._kv.delete(keys.VOLUME_MARKERS.of(marked_host, name))
+
+
+def placement_conflict(name: str) -> RefusedError:
+    """Return the error for a placement that has changed since it was read."""
+    return RefusedError(Refusal.CONCURRENT_CHANGE, f"{name}: another process has changed its placement", "inv volume.list")
 
 
 def survey_volumes(

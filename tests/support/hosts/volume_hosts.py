@@ -24,7 +24,7 @@ import nexus_agents
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
 from fabfile.config.model.service import Services
 from fabfile.session.ssh.fleet import Fleet
-from fabfile.storage.volumes.operations import VolumeContext
+from fabfile.storage.volumes.context import VolumeContext
 from fabfile.storage.volumes.store import survey_volumes
 from nexus_agents.protocol import keys
 from tests.support.hosts.loopback_sshd import Sshd, client_key, sshd
@@ -85,9 +85,8 @@ class FakeKV:
         if "acquire" in options:
             self.locks[options["acquire"][0]] = key
             return _response(True)
-        if url.path == "/v1/txn":  # only reads
-            trees = (self._get(operation["KV"]["Key"], {"recurse": ""}).body for operation in json.loads(data))
-            return _response({"Results": [{"KV": entry} for tree in trees if tree for entry in json.loads(tree)]})
+        if url.path == "/v1/txn":
+            return self._transact([operation["KV"] for operation in json.loads(data)])
         if method == "GET":
             return self._get(key, options)
         current_index = self.entries.get(key, (0, None))[0]
@@ -98,6 +97,23 @@ class FakeKV:
         else:
             self.put(key, json.loads(data))
         return _response(True)
+
+    def _transact(self, operations: list[dict[str, Any]]) -> SimpleNamespace:
+        """Apply a transaction of the verbs `get-tree`, `check-session` and `cas`."""
+        results = []
+        for operation in operations:
+            verb, key = operation["Verb"], operation["Key"]
+            assert verb in ("get-tree", "check-session", "cas")
+            if verb == "get-tree":
+                results += json.loads(self._get(key, {"recurse": ""}).body or "[]")
+            elif verb == "check-session" and self.locks.get(operation["Session"]) != key:
+                return _response({"Errors": [{"What": "failed session check"}]}, 409)
+            elif verb == "cas" and operation["Index"] != self.entries.get(key, (0, None))[0]:
+                return _response({"Errors": [{"What": "index is stale"}]}, 409)
+        for operation in operations:
+            if operation["Verb"] == "cas":
+                self.put(operation["Key"], json.loads(base64.b64decode(operation["Value"])))
+        return _response({"Results": [{"KV": entry} for entry in results]})
 
     def _session(self, verb: str, session: str = "") -> SimpleNamespace:
         if verb == "create":

@@ -13,6 +13,7 @@ from ....common.errors import HostError, RefusedError
 from ....common.formatting import format_second
 from ....common.refusals import Refusal
 from ....health.newest_data import recovery_commands
+from ....session.consul_client.application_lock import ApplicationLock
 from ....session.network.packages import install_on_host
 from ..fence import fence_volume
 from ..model import Placement
@@ -21,7 +22,7 @@ from ..risks import DataRisk, RiskKind
 from ..store import PlacementStore
 from ..transfer import check_matching_uids, pull_missing_images
 from .hosts import PACKAGE, RUNBOOK, HostImage, Requirement, Storage, flush
-from .operations import StandbyVolumes, released
+from .operations import StandbyVolumes
 from .plan import StandbyState, find_obstacle, refuse_data_elsewhere
 
 
@@ -140,20 +141,20 @@ def apply_standby_move(volumes: StandbyVolumes, move: StandbyMove) -> float | No
             if move.kind is MoveKind.SWAP:
                 check_matching_uids(volumes.survey, name, volumes.fleet[record.active], volumes.fleet[target])
             pull_missing_images(volumes.survey, name, volumes.fleet[target], volumes.report)
-    with volumes.locked():
+    with volumes.locked() as lock:
         if move.kind is MoveKind.SWAP:
-            return _swap(volumes, move)
+            return _swap(volumes, move, lock)
         if move.kind is MoveKind.PROMOTE:
-            _promote(volumes, move)
+            _promote(volumes, move, lock)
             return None
         stored = PlacementStore(volumes.servers).all()
-        placements = [released(stored.get(name, Placement(name, target)), target) for name in record.volumes]
+        placements = [stored.get(name, Placement(name, target)).moved_to(target) for name in record.volumes]
         record = volumes.change(move.state.record, record, placements, generation=record.generation)
         volumes.apply(record, (host for host in record.hosts if host in move.state.images))
         return None
 
 
-def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
+def _swap(volumes: StandbyVolumes, move: StandbyMove, lock: ApplicationLock) -> float:
     record, target, image = move.record, move.target, move.state.images[move.target]
     source = volumes.fleet[record.active]
     if Requirement.PACKAGE in image.lacks:
@@ -167,23 +168,23 @@ def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
     volumes.apply(record, (target, record.active))
     flush(source, volumes.app, volumes.report)  # send most of the data now, to shorten the downtime
     stopped_at = PlacementStore(volumes.servers).stopped_at(record.volumes)
-    with volumes.holding(record.volumes, record.active) as held:
+    with volumes.holding(record.volumes, record.active, lock) as hold:
         copy = flush(source, volumes.app, volumes.report)
         swapped = replace(record, active=target, standby=record.active, promote_from=copy.sequence, retains_copies=False)
-        record = volumes.change(record, swapped, (released(placement, target) for placement in held.values()))
+        record = volumes.change(record, swapped, (placement.moved_to(target) for placement in hold.placements.values()))
     _finish(volumes, record, is_standby_reachable=True)
     return stopped_at
 
 
-def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
+def _promote(volumes: StandbyVolumes, move: StandbyMove, lock: ApplicationLock) -> None:
     record, state = move.record, move.state
     copy = state.images[move.target].copy
     is_alive = record.active in state.workload.live_hosts
-    with volumes.holding(record.volumes, record.active, wait=is_alive, is_serving=False) as held:
+    with volumes.holding(record.volumes, record.active, lock, wait=is_alive, is_serving=False) as hold:
         if not is_alive:
             for name in record.volumes:
                 if volumes.survey.services(name):
-                    held[name] = fence_volume(volumes.servers, volumes.survey, held[name], volumes.report)
+                    fence_volume(volumes.servers, volumes.survey, hold, name, volumes.report)
         for name, at in copy_times(state.images[move.target], record.volumes).items():
             record_undone_releases(volumes, name, at)
         standby = record.active if record.active in state.workload.hosts else ""
@@ -196,7 +197,7 @@ def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
             promote_from=copy.sequence if copy else 0,
             retains_copies=True,
         )
-        record = volumes.change(record, promoted, (released(held[name], move.target) for name in promoted.volumes))
+        record = volumes.change(record, promoted, (hold.placements[name].moved_to(move.target) for name in promoted.volumes))
     _finish(volumes, record, is_standby_reachable=standby in state.images)
 
 

@@ -6,10 +6,10 @@ has been copied out. The next plan can therefore continue from the state that an
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.standby import StandbyRecord
@@ -22,6 +22,8 @@ from ....session.consul_client.application_lock import ApplicationLock, applicat
 from ....session.consul_client.kv import KvConflictError, KvStore, Put
 from ....session.ssh.fleet import Fleet
 from ....session.ssh.remote import Remote, guarded_by
+from ..context import VolumeContext
+from ..hold import Hold, put_placement
 from ..model import PERSISTENT_HOLDS, Placement, VolumeSurvey
 from ..store import PlacementStore
 from ..users import VolumeUsers, wait_until_unused
@@ -45,6 +47,18 @@ class StandbyVolumes:
     survey: VolumeSurvey
     command: str
     report: Reporter
+
+    @classmethod
+    def of(cls, context: VolumeContext, app: str) -> StandbyVolumes:
+        """Return the operations on an application's standby volumes, for a volume command."""
+        return cls(
+            fleet=context.fleet,
+            servers=context.servers,
+            app=app,
+            survey=context.survey,
+            command=context.command,
+            report=context.report,
+        )
 
     @contextmanager
     def locked(self) -> Iterator[ApplicationLock]:
@@ -86,7 +100,7 @@ class StandbyVolumes:
         if (stored.generation, StandbySettings.of(stored)) != (before.generation, StandbySettings.of(before)):
             raise self._conflict()
         after = replace(after, generation=max(before.generation, generation) + 1)
-        self._transact([Put(key, after, index=values.index(key)), *map(_put, placements)])
+        self._transact([Put(key, after, index=values.index(key)), *map(put_placement, placements)])
         return after
 
     def change_settings(self, settings: StandbySettings) -> None:
@@ -107,29 +121,21 @@ class StandbyVolumes:
 
     @contextmanager
     def holding(
-        self, names: Collection[str], host: str, *, wait: bool = True, is_serving: bool = True
-    ) -> Iterator[dict[str, Placement]]:
-        """Hold all these volumes at once while the block runs, which stops their services. Yield the placements by name.
-
-        The primary may release the holds if this command dies, so the block must call `begin_switch` before it changes
-        data on a host.
+        self, names: Collection[str], host: str, lock: ApplicationLock, *, wait: bool = True, is_serving: bool = True
+    ) -> Iterator[Hold]:
+        """Hold all these volumes at once while the block runs. An unfinished restore or rename keeps its own hold.
 
         Args:
             host: The host that has the volumes.
+            lock: The result of `locked`.
             wait: Whether to wait until the host confirms that the volumes are unused.
             is_serving: Whether the services could run on the host if the volumes were not held.
         """
-        store, now = PlacementStore(self.servers), round(time.time(), 3)
-        with self.locked() as lock:
-            stored = store.all()
-            current = (stored.get(name, Placement(name, host)) for name in names)
-            held = (
-                p.claimed_by(self.command, lock.session, is_serving=is_serving and p.host == host)
-                for p in current
-                if p.hold not in PERSISTENT_HOLDS
-            )
-            self._transact(_put(replace(p, host=host, hold=self.command, since=p.since or now)) for p in held)
-        try:
+        stored = PlacementStore(self.servers).all()
+        hold = self.new_hold((stored.get(name, Placement(name, host)) for name in names), lock)
+        unfinished = [name for name, placement in stored.items() if placement.hold in PERSISTENT_HOLDS]
+        hold.take(host, command=self.command, reason=self.command, is_serving=is_serving, skip=unfinished)
+        with hold.lifted_afterwards(on_failure=partial(self._undo_hold, hold)):
             if wait:
                 if services := self.survey.services_of_all(names):
                     self.report(f"{host}: stopping {', '.join(services)}")
@@ -137,24 +143,17 @@ class StandbyVolumes:
                     users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
                     # No progress is reported, because the timeout error lists the remaining users.
                     wait_until_unused(self.fleet[host], name, users, lambda _: None)
-            yield {name: placement for name, placement in store.all().items() if name in names}
-        except BaseException:
-            try:
-                self.release(names)
-            except NexusError as error:
-                self.report(f"{', '.join(names)}: may still be held ({error.first_line}); run the same command again")
-            raise
-        self.release(names)
+            yield hold
 
-    def begin_switch(self, held: Mapping[str, Placement]) -> dict[str, Placement]:
-        """Make the holds outlast this command, and return the stored placements. Raises RefusedError if one has ended."""
-        self._transact(_put(replace(placement, is_releasable=False)) for placement in held.values())
-        return {name: placement for name, placement in PlacementStore(self.servers).all().items() if name in held}
+    def _undo_hold(self, hold: Hold) -> None:
+        try:
+            hold.lift()
+        except NexusError as error:
+            self.report(f"{', '.join(hold.placements)}: may still be held ({error.first_line}); run the same command again")
 
-    def release(self, names: Collection[str]) -> None:
-        """Release the holds of the volumes, except PERSISTENT_HOLDS, which belong to an unfinished restore or rename."""
-        placements = (p for p in PlacementStore(self.servers).all().values() if p.name in names)
-        self._transact(_put(released(p, p.host)) for p in placements if p.hold not in (None, *PERSISTENT_HOLDS))
+    def new_hold(self, placements: Iterable[Placement], lock: ApplicationLock) -> Hold:
+        """Return a hold on some of the application's volumes, which is not taken yet."""
+        return Hold(self.servers, lock, placements, self._conflict())
 
     def forget(self, names: Collection[str], *, retain: bool, keeps_hosts: bool = False) -> StandbyRecord:
         """Remove volumes from the record, apply the new record on its reachable hosts, and return it.
@@ -190,9 +189,7 @@ class StandbyVolumes:
         except HostError as error:
             self.report(f"warning: {error.first_line}; inv status shows when it has caught up")
 
-    def _transact(self, operations: Iterable[Put]) -> None:
-        if not (writes := list(operations)):
-            return
+    def _transact(self, writes: Sequence[Put]) -> None:
         with self.locked() as lock:
             try:
                 KvStore(self.servers).transact((lock.fence, *writes))
@@ -202,19 +199,6 @@ class StandbyVolumes:
     def _conflict(self) -> RefusedError:
         problem = f"another process has changed the standby volumes of {self.app}"
         return RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
-
-
-def _put(placement: Placement) -> Put:
-    return Put(keys.VOLUMES.of(placement.name), placement.value(), index=placement.index)
-
-
-def released(placement: Placement, host: str) -> Placement:
-    """Return the placement moved to `host`, which must have the data.
-
-    Any fence of that host is lifted. The hold is released, unless it is one of PERSISTENT_HOLDS.
-    """
-    moved = replace(placement, host=host, fenced=tuple(other for other in placement.fenced if other != host))
-    return moved if placement.hold in PERSISTENT_HOLDS else replace(moved, hold=None, since=0, command="")
 
 
 def with_volumes(record: StandbyRecord, volumes: Collection[str]) -> StandbyRecord:
@@ -240,13 +224,13 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
         NexusError: A step failed.
     """
     plan = replace(plan, created=tuple(name for name in plan.created if name not in blocked))
-    with volumes.locked():
+    with volumes.locked() as lock:
         record = volumes.read_record()
         if record.generation != plan.before.generation:
             raise OutdatedPlanError(f"the standby volumes of {plan.app}")
         if plan.lost:
             record = volumes.forget(plan.lost, retain=True, keeps_hosts=bool(plan.volumes or plan.exported))
-        volumes.release(plan.released)
+        volumes.new_hold((Placement(name, plan.active) for name in plan.lifted), lock).lift()
         if not (plan.volumes or plan.exported):
             return
         images = fetch_images((volumes.fleet[host] for host in plan.addresses), plan.app, ())
@@ -257,12 +241,12 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
         record = volumes.change(record, hosts, generation=newest)
         volumes.apply(record, (*(host for host in images if host != plan.active), plan.active))
         if names := (*plan.created, *plan.converted, *plan.exported):
-            with volumes.holding(names, plan.active) as held:
+            with volumes.holding(names, plan.active, lock) as hold:
                 commits = _stage_data(volumes, plan)
-                switching = volumes.begin_switch(held)
+                hold.begin_switch()
                 for verb, name in commits:
                     volumes.run(plan.active, verb, name)
-                placements = (released(placement, plan.active) for placement in switching.values())
+                placements = (placement.moved_to(plan.active) for placement in hold.placements.values())
                 record = volumes.change(record, with_volumes(record, plan.volumes), placements)
             volumes.apply(record, (plan.active, *images))
 

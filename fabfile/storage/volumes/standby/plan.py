@@ -103,7 +103,7 @@ class StandbyPlan:
         created: The new volumes.
         converted: The existing volumes that get a standby, with their sizes in bytes.
         exported: The volumes that become plain directories.
-        released: The volumes that an interrupted deploy has left held.
+        lifted: The volumes that an interrupted deploy has left held.
         repaired: The hosts that keep their role, but whose image or agent is missing.
         installs: The hosts that get btrfs-progs.
         settings: The record's new settings, or None if they stay.
@@ -118,7 +118,7 @@ class StandbyPlan:
     created: tuple[str, ...] = ()
     converted: Mapping[str, int] = field(default_factory=dict)
     exported: tuple[str, ...] = ()
-    released: tuple[str, ...] = ()
+    lifted: tuple[str, ...] = ()
     repaired: tuple[str, ...] = ()
     installs: tuple[str, ...] = ()
     settings: StandbySettings | None = None
@@ -161,7 +161,7 @@ class StandbyPlan:
             copy = f", to copy {format_bytes(size)}" if size else ""
             yield f"+ {name} {hosts} (its services stop once{copy})"
         yield from (f"- {name} stays on {self.active}, without a standby (its services stop once)" for name in self.exported)
-        yield from (f"~ {name}: release the hold of an interrupted deploy" for name in self.released)
+        yield from (f"~ {name}: release the hold of an interrupted deploy" for name in self.lifted)
         if names := ", ".join(name for name in self.volumes if name not in (*self.created, *self.converted)):
             if self.changes_hosts:
                 yield f"~ {names} {hosts}" if self.standby else f"~ {names} on {self.active}, without a standby"
@@ -216,7 +216,7 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
         created=created,
         converted={name: state.images[host].sizes[name] for name, host in hosts.items()},
         exported=tuple(name for name in exported if name not in lost),
-        released=tuple(sorted(held.intersection((*record.volumes, *wanted, *unwanted)) - {*created, *hosts, *exported})),
+        lifted=tuple(sorted(held.intersection((*record.volumes, *wanted, *unwanted)) - {*created, *hosts, *exported})),
         warnings=tuple(warnings),
     )
     if not (plan.volumes or plan.exported):

@@ -19,7 +19,6 @@ from fabfile.storage.backups.host_runs import HostRunError
 from fabfile.storage.backups.model import Backup
 from fabfile.storage.backups.repositories import RepositoryContents
 from fabfile.storage.volumes.model import AWAITING_RESTORE, Placement
-from fabfile.storage.volumes.operations import hold_volume
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Failure, FailureReason, SnapshotInfo
 from nexus_agents.protocol.codec import to_data
@@ -64,11 +63,12 @@ def test_interrupted_restore_leaves_an_empty_directory_held(tmp_path: Path) -> N
         waiting = context.placements.write(Placement("data", "w1"), "w1", AWAITING_RESTORE)
         with (
             pytest.raises(KeyboardInterrupt),
-            hold_volume(context.placements, waiting, None, "restore", context.users("data"), print) as held,
+            context.locked("data") as lock,
+            context.holding(waiting, lock, wait=False) as hold,
         ):
             raise KeyboardInterrupt
         assert context.placements.all()["data"].hold == AWAITING_RESTORE
-        assert held.hold == AWAITING_RESTORE  # what SIGKILL would have left
+        assert hold.placements["data"].hold == AWAITING_RESTORE  # what SIGKILL would have left
 
 
 @pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")

@@ -18,7 +18,8 @@ from fabfile.common.errors import HostError, RefusedError
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.operations.hosts.restores import apply_host_restores, plan_host_restores
 from fabfile.storage.backups import commands, repositories, restore
-from fabfile.storage.volumes import operations, transfer
+from fabfile.storage.volumes import context as volume_context
+from fabfile.storage.volumes import plain, transfer
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Destination, Keyring, SnapshotKind
 from tests.integration.storage.volumes import test_commands
@@ -115,12 +116,12 @@ def test_rerun_uses_the_same_backup_and_keeps_writes_after_the_commit(
 
     back_up("good")
     with monkeypatch.context() as patch:
-        patch.setattr(operations, "wait_until_unused", disconnect)
+        patch.setattr(volume_context, "wait_until_unused", disconnect)
         assert "the connection was lost" in run_cli(*arguments)[2]
     assert (hosts.names("w1"), hosts.placement("data")) == (["data"], {"host": "w1", "hold": None})
     back_up("newer")
     with monkeypatch.context() as patch:
-        patch.setattr("fabfile.storage.volumes.commands.wait_until_converged", lambda *_: False)
+        patch.setattr("fabfile.storage.volumes.downtime.wait_until_converged", lambda *_: False)
         assert (run_cli(*arguments)[0], note.read_text()) == (1, "good")
     note.write_text("written after the commit")
     assert (run_cli(*arguments)[0], note.read_text()) == (0, "written after the commit")
@@ -143,8 +144,8 @@ def test_services_stay_stopped_until_a_commit_is_recorded(
     back_up("good")
     note.write_text("bad")
     for module, step, failure in (
-        (restore, "run_volume_script", lose_response),
-        (operations, "wait_until_unused", disconnect),
+        (plain, "run_volume_script", lose_response),
+        (volume_context, "wait_until_unused", disconnect),
     ):
         with monkeypatch.context() as patch:
             patch.setattr(module, step, failure)
@@ -166,7 +167,7 @@ def test_abandoned_restore_of_lost_data_does_not_hide_newer_backups(
     back_up("before the first outage")
     data.rename(away)
     with monkeypatch.context() as patch:
-        patch.setattr(operations, "wait_until_unused", disconnect)
+        patch.setattr(volume_context, "wait_until_unused", disconnect)
         assert "the connection was lost" in run_cli(*arguments)[2]
     away.rename(data)
     back_up("before the second outage")

@@ -22,9 +22,10 @@ from fabfile.session.ssh import remote
 from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.backups import restore
 from fabfile.storage.backups.backup import back_up_to_file
-from fabfile.storage.volumes import operations, rename, store
+from fabfile.storage.volumes import context as volume_context
+from fabfile.storage.volumes import operations, plain, rename, store
+from fabfile.storage.volumes.context import VolumeContext
 from fabfile.storage.volumes.model import VolumeSurvey
-from fabfile.storage.volumes.operations import VolumeContext
 from fabfile.storage.volumes.standby import move
 from fabfile.storage.volumes.standby.hosts import HostImage
 from fabfile.storage.volumes.standby.operations import StandbyVolumes
@@ -127,7 +128,7 @@ def after(patch: pytest.MonkeyPatch, module: ModuleType, step: str, action: Call
     [
         pytest.param(Cluster.move, operations, "_verify_copy", id="move"),
         pytest.param(Cluster.rename, rename, "wait_until_unused", id="rename"),
-        pytest.param(Cluster.restore, operations, "wait_until_unused", id="restore"),
+        pytest.param(Cluster.restore, volume_context, "wait_until_unused", id="restore"),
         pytest.param(lambda cluster: cluster.restore("w2"), restore, "wait_until_unused", id="restore elsewhere"),
     ],
 )
@@ -155,8 +156,8 @@ def test_hold_ends_and_a_command_that_wakes_up_changes_no_data(
     [
         pytest.param(Cluster.move, operations, "commit", id="move"),
         pytest.param(Cluster.rename, rename, "rename", id="rename"),
-        pytest.param(Cluster.restore, restore, "commit", id="restore"),
-        pytest.param(lambda cluster: cluster.restore("w2"), restore, "commit", id="restore elsewhere"),
+        pytest.param(Cluster.restore, plain, "commit", id="restore"),
+        pytest.param(lambda cluster: cluster.restore("w2"), plain, "commit", id="restore elsewhere"),
     ],
 )
 def test_hold_stays_once_the_switch_has_begun(
@@ -172,7 +173,7 @@ def test_hold_of_an_earlier_release_stays_and_keeps_its_start(cluster: Cluster, 
     since = round(time.time()) - 3600
     cluster.primary.put(KEY, VolumePlacement(host="w1", hold=VolumeHold(reason="move", since=since, command="volume.test")))
     cluster.primary.run()
-    after(monkeypatch, operations, "wait_until_unused", cluster.expire_locks)
+    after(monkeypatch, volume_context, "wait_until_unused", cluster.expire_locks)
     with pytest.raises(NexusError):
         cluster.move()
     assert cluster.primary.get(KEY)["hold"]["since"] == since
@@ -199,19 +200,19 @@ def test_release_keeps_the_fences_and_the_restore_id(primary: Primary) -> None:
 
 
 def test_standby_hold_ends_and_its_command_cannot_switch(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    volumes = cluster.context().standby_volumes("default")
-    with volumes.locked(), volumes.holding(["data"], "w1") as held:
+    volumes = StandbyVolumes.of(cluster.context(), "default")
+    with volumes.locked() as lock, volumes.holding(["data"], "w1", lock) as hold:
         cluster.expire_locks()
         monkeypatch.setattr(remote, "_check_guards", lambda: None)
         with pytest.raises(RefusedError):
-            volumes.begin_switch(held)
+            hold.begin_switch()
         with pytest.raises(RefusedError):
-            volumes.change(StandbyRecord(), StandbyRecord(active="w2"), held.values())
+            volumes.change(StandbyRecord(), StandbyRecord(active="w2"), hold.placements.values())
         assert cluster.primary.get(KEY) == FREE
 
 
 def test_settings_keep_the_generation_and_no_earlier_plan_undoes_them(cluster: Cluster) -> None:
-    volumes = cluster.context().standby_volumes("default")
+    volumes = StandbyVolumes.of(cluster.context(), "default")
     planned = volumes.change(StandbyRecord(), StandbyRecord(active="w1", standby="w2", volumes=("data",)))
     volumes.change_settings(StandbySettings(is_async=True))
     with pytest.raises(RefusedError):
@@ -225,7 +226,7 @@ def test_promotion_marks_the_release_command_that_the_copy_lacks(
 ) -> None:
     mount = VolumeMount(source="data", target="/data")
     web = ServiceSpec(name="web", revision="r", command=("web",), release=("migrate",), volumes=(mount,))
-    volumes = replace(cluster.context().standby_volumes("default"), survey=VolumeSurvey(specs=(web,)))
+    volumes = replace(StandbyVolumes.of(cluster.context(), "default"), survey=VolumeSurvey(specs=(web,)))
     record = volumes.change(StandbyRecord(), StandbyRecord(active="w1", standby="w2", volumes=("data",)))
     cluster.primary.put(
         keys.RELEASES.of("web"), ReleaseRecord(revision="r", state=ReleaseState.DONE, at=1000, ended_at=1100)
@@ -244,9 +245,13 @@ def test_promotion_marks_the_release_command_that_the_copy_lacks(
 
 @pytest.mark.parametrize("is_serving", [True, False], ids=["switching", "not serving"])
 def test_standby_hold_stays(cluster: Cluster, is_serving: bool) -> None:
-    volumes = cluster.context().standby_volumes("default")
-    with pytest.raises(NexusError), volumes.locked(), volumes.holding(["data"], "w1", is_serving=is_serving) as held:  # noqa: PT012
+    volumes = StandbyVolumes.of(cluster.context(), "default")
+    with (  # noqa: PT012
+        pytest.raises(NexusError),
+        volumes.locked() as lock,
+        volumes.holding(["data"], "w1", lock, is_serving=is_serving) as hold,
+    ):
         if is_serving:
-            volumes.begin_switch(held)
+            hold.begin_switch()
         cluster.expire_locks()
     assert cluster.primary.get(KEY)["hold"]

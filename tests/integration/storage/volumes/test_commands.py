@@ -48,7 +48,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeHos
         monkeypatch.setattr(
             "fabfile.storage.volumes.commands.Fleet", lambda _: connect(hosts.fleet.cluster, hosts.consul)
         )  # ignores hosts.yml
-        monkeypatch.setattr("fabfile.storage.volumes.commands.wait_until_converged", lambda *_, **__: True)
+        monkeypatch.setattr("fabfile.storage.volumes.downtime.wait_until_converged", lambda *_, **__: True)
         yield hosts
 
 
@@ -99,7 +99,7 @@ def test_move_that_clears_hold_waits_for_service(
     """A move to the volume's current host succeeds only once the service is running again."""
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})
     hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
-    monkeypatch.setattr("fabfile.storage.volumes.commands.wait_until_converged", lambda *_, **__: False)
+    monkeypatch.setattr("fabfile.storage.volumes.downtime.wait_until_converged", lambda *_, **__: False)
     code, _, err = run_cli("volume.move", "data", "w1", "--yes")
     assert (code, "cleaned up" in err, "db did not become ready" in err) == (1, True, True)
 

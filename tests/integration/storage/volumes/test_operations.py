@@ -22,6 +22,7 @@ from fabfile.storage.backups.backup_file import TRAILER_SIZE
 from fabfile.storage.backups.restore import prepare_restore, restore_volume
 from fabfile.storage.volumes import operations as volumes_operations
 from fabfile.storage.volumes.checks import plan_removal
+from fabfile.storage.volumes.removal import remove_volume
 from fabfile.storage.volumes.transfer import run_volume_script
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backup_runs import ExportRequest
@@ -251,7 +252,7 @@ def test_removed_volume_can_be_restored_on_another_host(hosts: VolumeHosts) -> N
     """Removal deletes the data and the placement. Only a successful restore creates a new placement."""
     before, saved = tree(hosts.volume_dir("w1", "data")), backup(hosts)
     context = hosts.context("data")
-    volumes_operations.remove_volume(context, context.survey.directories[0], context.survey.placements["data"])
+    remove_volume(context, context.survey.directories[0], context.survey.placements["data"])
     assert (hosts.names("w1"), hosts.placement("data")) == ([], None)
     with pytest.raises(InputError):
         restore(hosts, saved[:-1], "w2")
@@ -269,7 +270,7 @@ def test_remove_deletes_volume_markers(hosts: VolumeHosts) -> None:
     hosts.volume_dir("w2", "data").mkdir(parents=True)
     for host, expected in (("w2", {*unrelated, keys.VOLUME_MARKERS.of("w1", "data")}), ("", unrelated)):
         context = hosts.context("data")
-        volumes_operations.remove_volume(context, *plan_removal(context.survey, "data", host))
+        remove_volume(context, *plan_removal(context.survey, "data", host))
         assert {key for key in hosts.consul.entries if key.startswith(keys.REPORTS)} == expected
 
 
@@ -288,7 +289,7 @@ def test_remove_refuses_volume_of_assigned_service(hosts: VolumeHosts) -> None:
     assign(hosts, {"db": SPEC})
     context = hosts.context("data")
     with refused(Refusal.VOLUME_IN_USE, naming=("data", "w1", "db")):
-        volumes_operations.remove_volume(context, context.survey.directories[0], context.survey.placements["data"])
+        remove_volume(context, context.survey.directories[0], context.survey.placements["data"])
     assert hosts.names("w1") == ["data"]
 
 
@@ -356,7 +357,7 @@ def test_adopt_changes_placement_without_copying(hosts: VolumeHosts) -> None:
 def test_remove_deletes_placement_on_removed_host(hosts: VolumeHosts) -> None:
     hosts.consul.put(keys.VOLUMES.of("gone"), {"host": "old", "hold": None})
     context = hosts.context("gone")
-    volumes_operations.remove_volume(context, *plan_removal(context.survey, "gone", ""))
+    remove_volume(context, *plan_removal(context.survey, "gone", ""))
     assert hosts.placement("gone") is None
 
 
@@ -370,5 +371,5 @@ def test_symlink_is_refused_before_services_stop(hosts: VolumeHosts) -> None:
     with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming="symlink"):
         restore(hosts, b"")
     with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming="symlink"):
-        volumes_operations.remove_volume(context, *plan_removal(context.survey, "data", ""))
+        remove_volume(context, *plan_removal(context.survey, "data", ""))
     assert len(hosts.consul.written) == writes

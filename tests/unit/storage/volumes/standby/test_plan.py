@@ -197,7 +197,7 @@ def test_interrupted_deploy_is_finished_or_undone() -> None:
     unjoined = replace(RECORD, generation=5, volumes=())
     assert plan_standby(make_state(unjoined, w1=ACTIVE, w2=STANDBY), (), ["data"]).exported == ("data",)
     uncopied = replace(make_state(unjoined, w1=PLAIN, w2=STANDBY), placements=held)
-    assert plan_standby(uncopied, (), ["data"]).released == ("data",)
+    assert plan_standby(uncopied, (), ["data"]).lifted == ("data",)
 
 
 def test_drain_needs_no_downtime_unless_the_standby_is_down() -> None:

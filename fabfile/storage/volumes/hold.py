@@ -1,0 +1,111 @@
+"""Hold volumes, which makes the primary stop their services. See docs/development/operations.md.
+
+Every write is one transaction that checks the application's lock and the index of each placement. A command that was
+suspended until its lock ended therefore cannot switch to a copy that the services have outdated.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+
+from nexus_agents.protocol import keys
+
+from ...common.errors import RefusedError
+from ...session.consul_client.application_lock import ApplicationLock
+from ...session.consul_client.kv import KvConflictError, KvStore, Put
+from ...session.ssh.remote import Remote
+from .model import PERSISTENT_HOLDS, Placement
+from .store import PlacementStore
+
+
+class Hold:
+    """A command's hold on one or more volumes. Methods raise HostError if no manager is reachable.
+
+    Args:
+        lock: The lock of the volumes' application, which the caller has acquired.
+        placements: The placements as the caller has read them.
+        conflict: The error that a write raises if the lock has ended, or if another process has changed a placement.
+
+    Attributes:
+        placements: The placements by volume name, as of the last `write`.
+    """
+
+    def __init__(
+        self, servers: Sequence[Remote], lock: ApplicationLock, placements: Iterable[Placement], conflict: RefusedError
+    ) -> None:
+        self._kv, self._store, self._lock, self._conflict = KvStore(servers), PlacementStore(servers), lock, conflict
+        self.placements = {placement.name: placement for placement in placements}
+
+    def take(self, host: str, *, command: str, reason: str, is_serving: bool, skip: Collection[str] = ()) -> None:
+        """Set the hold on all volumes at once. The caller must then wait until the volumes are unused.
+
+        An existing hold is taken over, because no other command can rely on it without the lock. One of PERSISTENT_HOLDS
+        keeps its reason. The primary may lift the hold if this command dies, so the caller must call `begin_switch` or
+        `make_persistent` before it changes data on a host.
+
+        Args:
+            host: The host that has the volumes.
+            command: The running command.
+            reason: Shown to other operators.
+            is_serving: Whether the services could run on the host if the volumes were not held.
+            skip: The volumes whose existing hold is left to the command that has set it.
+        """
+        held, now = [], time.time()
+        for placement in (placement for name, placement in self.placements.items() if name not in skip):
+            claimed = placement.claimed_by(command, self._lock.session, is_serving=is_serving and placement.host == host)
+            held.append(claimed.held_on(host, placement.hold if placement.hold in PERSISTENT_HOLDS else reason, now))
+        self.write(*held)
+
+    @contextmanager
+    def lifted_afterwards(self, on_failure: Callable[[], None]) -> Iterator[None]:
+        """Lift the hold after the block. If the block fails, call `on_failure` instead, which lifts it if that is safe."""
+        try:
+            yield
+        except BaseException:
+            on_failure()
+            raise
+        self.lift()
+
+    def begin_switch(self) -> None:
+        """Stop the primary from lifting the hold if this command dies. Raises RefusedError if the hold has ended."""
+        self.write(*(replace(placement, ends_with_lock=False) for placement in self.placements.values()))
+
+    def make_persistent(self, reason: str) -> None:
+        """Make the hold outlast even a failure of this command. `reason` is one of PERSISTENT_HOLDS."""
+        self.write(*(replace(p, hold=reason) for p in self.placements.values() if p.hold not in PERSISTENT_HOLDS))
+
+    def write(self, *placements: Placement) -> None:
+        """Store changed versions of `self.placements` in one transaction. Raises RefusedError."""
+        if not placements:
+            return
+        self._transact(placements)
+        stored = self._store.all()
+        for placement in placements:
+            if placement.name not in stored or stored[placement.name].value() != placement.value():
+                raise self._conflict
+            self.placements[placement.name] = stored[placement.name]
+
+    def lift(self) -> None:
+        """Let the services start on the recorded host. PERSISTENT_HOLDS stay: a restore or a rename is unfinished."""
+        current = (placement for placement in self._store.all().values() if placement.name in self.placements)
+        if lifted := [p.active_on(p.host) for p in current if p.hold not in (None, *PERSISTENT_HOLDS)]:
+            self._transact(lifted)
+
+    def _transact(self, placements: Sequence[Placement]) -> None:
+        try:
+            self._kv.transact((self._lock.fence, *map(put_placement, placements)))
+        except KvConflictError as error:
+            # If a response was lost, the transaction was repeated on the next manager, and conflicts with itself.
+            stored = self._store.all()
+            pairs = [(placement, stored.get(placement.name)) for placement in placements]
+            is_stored = all(after and after.value() == written.value() for written, after in pairs)
+            if not (is_stored and any(after and after.index != written.index for written, after in pairs)):
+                raise self._conflict from error
+
+
+def put_placement(placement: Placement) -> Put:
+    """Return the operation that stores the placement in a transaction, unless its entry has changed since it was read."""
+    return Put(keys.VOLUMES.of(placement.name), placement.value(), index=placement.index)

@@ -1,0 +1,70 @@
+"""The command that salvages the files of a standby volume after a failover."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from invoke.context import Context
+from invoke.exceptions import Exit
+
+from nexus_agents.protocol.salvage import Outcome, StrandedFile
+
+from ....common.errors import HostError
+from ....common.formatting import format_bytes, pluralize, sanitize_line
+from ....config.model.service import OLD_COPY_PATTERN
+from ....session.console.command import command
+from ....session.console.output import confirm, print_message
+from ..commands import load_volume, open_context
+from ..context import VolumeContext
+from .operations import StandbyVolumes
+from .salvage import (
+    describe_files,
+    describe_results,
+    fetch_stranded_files,
+    find_standby,
+    salvage_files,
+    source_hosts,
+)
+
+
+@command(positional=["name"], help={"name": "the volume, or one of its old copies"})
+def salvage(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+    """List the files that a volume lost in a failover, and copy them back from the former active host's old copy.
+
+    It overwrites nothing, skips databases and deleted files, and stops no service. It can be repeated.
+    """
+    cluster, name = load_volume(inventory_, name, env)
+    volume = copy["name"] if (copy := OLD_COPY_PATTERN.fullmatch(name)) else name
+    with open_context(cluster, f"volume.salvage {name}", volume) as context:
+        standby = find_standby(context.survey, volume)
+        hosts = source_hosts(standby, volume)
+        reachable = [host for host in hosts if host in context.survey.free]
+        found = {host: fetch_stranded_files(context.fleet[host], standby.app, name) for host in reachable}
+        for host, files in found.items():
+            for line in describe_files(host, files):
+                print(line, flush=True)
+        certain = {host: selected for host, files in found.items() if (selected := [f for f in files if f.is_certain])}
+        is_complete = not certain or _confirm_and_salvage(context, standby.app, volume, certain, yes)
+        for host, old in sorted({(host, f.copy) for host, files in found.items() for f in files if not f.is_certain}):
+            is_complete = False
+            print_message(f"error: {host} cannot tell which files of {old} were deleted on purpose, so none is copied")
+            print_message(f"hint: copy those that you need by hand, then: inv volume.remove {old} --host {host}")
+        if missing := [host for host in hosts if host not in found]:
+            raise HostError(missing[0], "is unreachable, so its old copies were not checked", "repeat this when it is back")
+        if not any(found.values()):
+            print_message(f"no old copy has files to salvage for {volume}")
+    if not is_complete:
+        raise Exit(code=1)
+
+
+def _confirm_and_salvage(
+    context: VolumeContext, app: str, volume: str, by_host: Mapping[str, Sequence[StrandedFile]], yes: bool
+) -> bool:
+    """Copy the files after a confirmation, and return whether none has failed."""
+    sizes = [file.size for files in by_host.values() for file in files]
+    confirm(f"Copy {pluralize(len(sizes), 'file')} ({format_bytes(sum(sizes))}) into {volume}?", yes)
+    results = salvage_files(StandbyVolumes.of(context, app), volume, by_host)
+    for failure in (failures := [result for result in results if result.outcome is Outcome.FAILED]):
+        print_message(sanitize_line(f"error: {failure.file.path}: {failure.error}"))
+    print_message(f"{volume}: {describe_results(results)}")
+    return not failures

@@ -1,0 +1,72 @@
+"""Tests for the transactions of a hold, with a real Consul server."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from fabfile.common.refusals import Refusal
+from fabfile.session.consul_client.application_lock import application_lock, destroy_session
+from fabfile.session.consul_client.kv import KvStore
+from fabfile.session.ssh.remote import Remote
+from fabfile.storage.volumes.hold import Hold
+from fabfile.storage.volumes.model import COMMITTING_RESTORE, Placement
+from fabfile.storage.volumes.store import PlacementStore, placement_conflict
+from tests.support.consul.real_api import Api, real_consul
+from tests.support.hosts.volume_hosts import can_mount, connect, volume_hosts
+from tests.support.refusals import refused
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")]
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Remote]]:
+    with real_consul(tmp_path_factory.mktemp("consul")) as server, volume_hosts(tmp_path_factory.mktemp("hosts")) as hosts:
+        api: Any = Api(server)
+        with connect(hosts.fleet.cluster, api) as fleet:
+            yield [fleet["m1"]]
+
+
+@pytest.fixture
+def hold(servers: list[Remote]) -> Iterator[Hold]:
+    """Yield a hold that the primary would not lift, so only the check of the lock can stop its command."""
+    store = PlacementStore(servers)
+    placement = store.write(store.get("data") or Placement("data", "w1"), "w1", None)
+    with application_lock(servers, "default", "volume.test", print) as lock:
+        hold = Hold(servers, lock, [placement], placement_conflict("data"))
+        hold.take("w1", command="volume.test", reason="test", is_serving=False)
+        yield hold
+
+
+def test_every_write_checks_the_lock(servers: list[Remote], hold: Hold) -> None:
+    held = hold.placements["data"]
+    destroy_session(servers, held.session)
+    for write in (
+        hold.begin_switch,
+        hold.lift,
+        lambda: hold.make_persistent(COMMITTING_RESTORE),
+        lambda: hold.write(held.active_on("w2")),
+    ):
+        with refused(Refusal.CONCURRENT_CHANGE):
+            write()
+    assert PlacementStore(servers).get("data") == held
+
+
+def test_write_survives_a_lost_response(hold: Hold, monkeypatch: pytest.MonkeyPatch) -> None:
+    transact = KvStore.transact
+
+    def send_twice(store: KvStore, operations: Any) -> None:
+        transact(store, operations)
+        transact(store, operations)
+
+    monkeypatch.setattr(KvStore, "transact", send_twice)
+    hold.write(hold.placements["data"].active_on("w2"))
+    assert (hold.placements["data"].host, hold.placements["data"].hold) == ("w2", None)
+
+
+def test_persistent_hold_is_not_lifted(servers: list[Remote], hold: Hold) -> None:
+    with hold.lifted_afterwards(on_failure=hold.lift):
+        hold.make_persistent(COMMITTING_RESTORE)
+    assert PlacementStore(servers).all()["data"].hold == COMMITTING_RESTORE
