@@ -46,6 +46,7 @@ from ..storage.postgres.setup import apply_setups, verify_extensions
 from ..storage.volumes.store import PlacementStore, record_discovered_volumes
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
+from .delivery.application_build import build_application, resolve_remaining_tags
 from .delivery.build_images import hidden_file_warnings, unset_argument_warnings
 from .delivery.file_contents import with_secret_digests
 from .delivery.file_plan import list_needed_files, plan_service_files
@@ -53,14 +54,13 @@ from .delivery.images import extract_assets
 from .delivery.plan import unavailable_warnings
 from .delivery.planner import plan_delivery
 from .delivery.prune import has_leftovers, prune_unused
-from .delivery.release import build_release, resolve_remaining_tags
 from .delivery.service_files import prune_service_files, store_service_files
 from .delivery.transfer import wait_for_second_copies
 from .forced_stops import forced_stop_warnings
 from .handover import finish_handover
 from .host_paths import check_host_paths
 from .outcome import Readings, urls_to_check
-from .plan.application import application_warnings, check_application, plan_application, with_completed_release
+from .plan.application import application_warnings, check_application, plan_application, with_completed_build
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
 from .postgres import reconnect_previous_versions
@@ -90,7 +90,7 @@ def prepare_application(
     secrets: Secrets,
     workload: Callable[[], Workload | None],
 ) -> ApplicationPlan:
-    """Check the services, build their release, and plan the changes. Changes no host.
+    """Check the services, build them, and plan the changes. Changes no host.
 
     Args:
         facts: Those of the reachable hosts that are deployed, or are about to be.
@@ -106,20 +106,20 @@ def prepare_application(
     missing_paths = check_host_paths(fleet, services, facts, published)
     docker_installs = plan_docker_installs(fleet, expanded.services, hosts, facts)
     print_warnings(unset_argument_warnings(services))  # before the build, which may fail because of them
-    release = build_release(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
+    build = build_application(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
     pins = PinInputs(expanded.published, workload, missing_paths.by_host)
-    release = replace(release, services=with_pins(release.services, pins))
-    expanded = with_password_changes(fleet, expanded, release.services)
+    build = replace(build, services=with_pins(build.services, pins))
+    expanded = with_password_changes(fleet, expanded, build.services)
     supply = Supply(
         docker_installs=docker_installs,
-        files=plan_service_files(cluster, facts, expanded.published, expanded.secrets, release.services),
-        artifacts=plan_delivery(fleet, facts.keys(), facts, expanded.published, release),
+        files=plan_service_files(cluster, facts, expanded.published, expanded.secrets, build.services),
+        artifacts=plan_delivery(fleet, facts.keys(), facts, expanded.published, build),
     )
-    record, ancestry = describe_checkout(release.services, published.records.get(services.app, ApplicationRecord()))
-    plan = plan_application(cluster, release, expanded, facts=facts, record=record, supply=supply)
+    record, ancestry = describe_checkout(build.services, published.records.get(services.app, ApplicationRecord()))
+    plan = plan_application(cluster, build, expanded, facts=facts, record=record, supply=supply)
     active = [service for service in services if service.name not in published.stops]
     servers = fleet.select(running_managers(cluster, facts))
-    failed, undone = find_failed_releases(servers, active), fetch_undone_releases(servers, release.services, published)
+    failed, undone = find_failed_releases(servers, active), fetch_undone_releases(servers, build.services, published)
     print_warnings(application_warnings(cluster, plan, expanded.published, time.time()))
     recovering = {name for name, stop in published.stops.items() if stop.for_recovery}  # their earlier versions are lost
     unavailable = [e for e in supply.artifacts.unavailable if e.need.is_current or e.need.service not in recovering]
@@ -239,14 +239,14 @@ def _require_current(fleet: Fleet, deploy: DeployPlan, plan: ApplicationPlan, lo
 def _deliver(
     fleet: Fleet, servers: Sequence[Remote], deploy: DeployPlan, plan: ApplicationPlan, progress: ConsoleProgress
 ) -> ApplicationPlan:
-    """Bring the release and its assets to the hosts. Returns the plan with the digests that only they could provide."""
+    """Bring the artifacts and its assets to the hosts. Returns the plan with the digests that only they could provide."""
     cluster, installed = fleet.cluster, plan.supply.docker_installs
     digests = supply_hosts(fleet, servers, plan.supply, plan.secrets, progress, deploy.first_packages)
-    built = plan.release.with_build_digests(digests)
-    release = resolve_remaining_tags(fleet, built, plan.facts, installed, partial(progress.notice, "services"))
+    built = plan.build.with_build_digests(digests)
+    build = resolve_remaining_tags(fleet, built, plan.facts, installed, partial(progress.notice, "services"))
     with_docker = [cluster.host(name) for name, fact in plan.facts.items() if fact.docker == "ready" or name in installed]
-    extract_assets(fleet, release.services, with_docker, deploy.observed.published or Published(), progress)
-    return with_completed_release(cluster, plan, release)
+    extract_assets(fleet, build.services, with_docker, deploy.observed.published or Published(), progress)
+    return with_completed_build(cluster, plan, build)
 
 
 def _publish(

@@ -47,7 +47,7 @@ def describe_checkout(services: Services, deployed: ApplicationRecord) -> tuple[
 def record_without_changes(plan: ApplicationPlan) -> ApplicationRecord | None:
     """Return the record of a deploy that changes nothing, or None if the stored one should stay."""
     stored = plan.before.record
-    record = _with_newer_commit(plan) or (stored and replace(stored, builds=plan.release.images.inputs))
+    record = _with_newer_commit(plan) or (stored and replace(stored, builds=plan.build.images.inputs))
     return None if record == stored else record
 
 

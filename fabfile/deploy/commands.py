@@ -246,11 +246,11 @@ def rollback(
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
-        releases: dict[str, tuple[int, int]] = {}
+        versions: dict[str, tuple[int, int]] = {}
         for name, plan in deploy_plan.host_plans.items():
             if agents := next((change.desired for change in plan.files if change.path == AGENT_ZIPAPP), None):
-                releases |= fetch_releases([fleet[name]], STORE_DIRECTORY + agents.sha256)
-        if outdated := too_old(releases):
+                versions |= fetch_releases([fleet[name]], STORE_DIRECTORY + agents.sha256)
+        if outdated := too_old(versions):
             message = f"the previous agents of {min(outdated)} are too old for this cluster; nothing was changed"
             raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "fix the cause, then run inv deploy")
         risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
@@ -291,10 +291,10 @@ def unlock(c: Context, inventory_: str = "", yes: bool = False, debug: bool = Fa
             confirm("Stop the command that holds the cluster lock?", yes)
         for held in applications:
             destroy_session(servers, held.session)
-        release_errors = [e for lock_id in (() if applications else locks) for e in revoke_cluster_lock(reached, lock_id)]
-        print_errors(*release_errors)
+        unlock_errors = [e for lock_id in (() if applications else locks) for e in revoke_cluster_lock(reached, lock_id)]
+        print_errors(*unlock_errors)
     result = "application locks removed" if applications else "the lock ends within a minute" if locks else "no lock found"
-    unknown = {error.host for error in (*errors, *release_errors)}
+    unknown = {error.host for error in (*errors, *unlock_errors)}
     if not unknown:
         print_message(result)
         return

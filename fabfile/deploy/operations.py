@@ -177,7 +177,7 @@ def _prepare_application(
 def _fetch_workload_for_pins(fleet: Fleet, observed: Observation, hosts: ClusterPlan | None) -> Workload | None:
     """Return what runs where, or None if Consul is down or some agents would ignore a new hostname or list of hosts."""
     unchanged = read_identities(observed.facts).keys() - (hosts.host_plans if hosts else {}).keys()
-    if any(release < PINS_SINCE for release in fetch_releases(fleet[name] for name in unchanged).values()):
+    if any(version < PINS_SINCE for version in fetch_releases(fleet[name] for name in unchanged).values()):
         return None
     return fetch_workload(fleet.select(running_managers(fleet.cluster, observed.facts)), observed)
 

@@ -21,7 +21,8 @@ from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState, application_in, with_application, without_application
 from ..config.model.backups import with_volume_policies
-from ..config.model.service import Published, Services
+from ..config.model.resolved import ResolvedServices
+from ..config.model.service import Published
 from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
 from ..session.consul_client.application_lock import ApplicationLock
 from ..session.consul_client.kv import Delete, KvConflictError, KvStore, Put
@@ -54,7 +55,7 @@ class ApplicationChange:
 
     before: ApplicationState
     after: ApplicationState
-    services: Services | None = None
+    services: ResolvedServices | None = None
     hosts: DesiredHosts | None = None
     writes: tuple[Put | Delete, ...] = ()
 

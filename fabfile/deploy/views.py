@@ -158,7 +158,7 @@ def engine_lines(plan: DeployPlan) -> list[str]:
 
 
 def _artifact_lines(plan: DeployPlan) -> list[str]:
-    resolved = plan.application.release.images.summary_lines if plan.application and plan.has_changes else ()
+    resolved = plan.application.build.images.summary_lines if plan.application and plan.has_changes else ()
     return [*resolved, *(line for flow in plan.flows for line in flow.supply.artifacts.lines)]
 
 

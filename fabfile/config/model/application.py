@@ -17,6 +17,7 @@ from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from .backups import backup_policies
 from .cluster import Cluster
 from .overrides import with_current_windows
+from .resolved import ResolvedServices
 from .routes import MaintenancePage, ServiceRoute
 from .service import Published, Service, Services, UpdateOrder, VolumeBackup, desired_routes
 
@@ -104,7 +105,7 @@ def with_application(published: Published, application: ApplicationState) -> Pub
     )
 
 
-def desired_application(cluster: Cluster, services: Services, record: ApplicationRecord) -> ApplicationState:
+def desired_application(cluster: Cluster, services: ResolvedServices, record: ApplicationRecord) -> ApplicationState:
     """Return what a deploy of these services publishes. `record` gets their settings, and adds their volumes to its own."""
     settings = {service.name: own for service in services if (own := _settings_of(service)) != ServiceSettings()}
     application = ApplicationState(

@@ -83,7 +83,7 @@ class WorkerBuild:
 
 @dataclass(frozen=True, slots=True)
 class ResolvedImages:
-    """The images of a release.
+    """The images of an application's build.
 
     Attributes:
         summary_lines: One line per image, for display.

@@ -30,7 +30,7 @@ from nexus_agents.protocol.spec import (
     VolumeMount,
     writes_data,
 )
-from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
+from nexus_agents.protocol.versions import ServiceVersions
 
 from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
@@ -82,8 +82,8 @@ class VolumeBackup:
 class Service(ServiceSpec):
     """An entry of services.yml with all defaults applied. It has an `image`, a `command`, both, or only static files.
 
-    The inherited fields describe the version in services.yml. Use `spec` for the version to publish, which differs after a
-    rollback. Only a deploy knows `secrets_digest`, `source_sha256` and `static_sha256`.
+    The inherited fields that hold digests are still empty, so it can be checked and forecast, but not published. A deploy
+    turns it into a `ResolvedService`.
     """
 
     # Derived from the other fields.
@@ -121,7 +121,6 @@ class Service(ServiceSpec):
     near: str = ""  # a database; applies to all routes
     member_labels: Mapping[str, str] = field(default_factory=dict)  # a database's `labels`, in its proxy
     slo: Objective | None = None  # checked by drills
-    rollback_spec: ServiceSpec | None = None  # the previous version, while a rollback keeps it active
     line: int | None = field(default=None, compare=False)  # in services.yml, 1-based
     key_lines: Mapping[KeyPath, int] = field(default_factory=dict, compare=False, repr=False)  # of the whole file
 
@@ -160,9 +159,8 @@ class Service(ServiceSpec):
         return RouteCheck(path=path, port=route.port or self.port or 0, host=route.probe_host)
 
     def spec(self) -> ServiceSpec:
-        """Return the spec to publish."""
-        configured = _as_message(ServiceSpec, self)
-        return configured if self.rollback_spec is None else with_current_settings(self.rollback_spec, configured)
+        """Return the fields that the agents know."""
+        return _as_message(ServiceSpec, self)
 
     @property
     def short_name(self) -> str:
@@ -387,7 +385,7 @@ def is_skipped_by_pull(spec: ServiceSpec) -> bool:
 
 
 def desired_services(services: Services) -> DesiredServices:
-    """Return the specs to publish."""
+    """Return the specs of the services."""
     return DesiredServices(services={service.name: service.spec() for service in services})
 
 

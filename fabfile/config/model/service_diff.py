@@ -15,8 +15,9 @@ from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
 from .application import application_in
 from .ports import describe_opened_ports
 from .postgres import INTERNAL_VARIABLES, PARAMETER_PREFIX
+from .resolved import ResolvedServices
 from .routes import ServiceRoute, restrictions
-from .service import Published, Service, Services, desired_services
+from .service import Published, Service, desired_services
 from .versions import YAML_KEYS, differs_only_in_digest, flatten_options, is_rolled_back, without_rollback_marker
 
 Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field is reported without code here
@@ -51,7 +52,7 @@ _ROUTE_KEYS = {
 }
 
 
-def diff_services(published: Published, services: Services) -> tuple[str, ...]:
+def diff_services(published: Published, services: ResolvedServices) -> tuple[str, ...]:
     """Return one line per change that publishing would make: `+ web`, `~ api (new version)`, `- old`.
 
     The other applications in `published` are ignored.

@@ -17,7 +17,7 @@ from nexus_agents.protocol.spec import Replicas, ServiceSpec, container_hostname
 from ..model.service import Published, Service, Services
 from .capacity import Workload
 
-PINS_SINCE = (0, 8)  # the first release whose agents apply them
+PINS_SINCE = (0, 8)  # the first version whose agents apply them
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class _PathUser:
     after: set[str]
 
 
-def with_pins(services: Services, inputs: PinInputs) -> Services:
+def with_pins[S: Services](services: S, inputs: PinInputs) -> S:
     """Return the services with their `default_hostname`, and with the label `host` if they use data in a host path."""
     pinned = {
         service.name: _with_hostname(service, _predecessor(service, services, inputs.published), inputs)

@@ -26,6 +26,7 @@ from nexus_agents.protocol.service_files import (
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...config.model.cluster import RegistryLogin
+from ...config.model.resolved import ResolvedServices
 from ...config.model.routes import CustomCertificate, ServiceRoute
 from ...config.model.secrets import Secrets, ServiceSecrets
 from ...config.model.service import Service, Services
@@ -34,7 +35,7 @@ from ...session.facts.service_files import ServiceFile
 from ...session.workspace.vault.credentials import with_password_hashes
 
 
-def with_secret_digests(services: Services, secrets: Secrets) -> Services:
+def with_secret_digests[S: Services](services: S, secrets: Secrets) -> S:
     """Add the digests of secrets and certificates, and the password hashes. Changing a secret creates a new revision.
 
     Raises:
@@ -56,8 +57,8 @@ def with_secret_digests(services: Services, secrets: Secrets) -> Services:
     return replace(services, entries=tuple(map(with_digests, services)))
 
 
-def service_files_of(services: Services, secrets: Secrets) -> dict[str, bytes]:
-    """Return the secrets, project files and certificates of the result of `with_secret_digests`, by path on a host."""
+def service_files_of(services: ResolvedServices, secrets: Secrets) -> dict[str, bytes]:
+    """Return the secrets, project files and certificates of the services, by path on a host."""
     contents, stored = {}, secrets.services
     for service in services:
         directory = f"{SERVICES_DIR}/{service.app}"

@@ -13,8 +13,9 @@ from nexus_agents.protocol.delivery import ArtifactKind, list_needs, list_stored
 
 from ...common.formatting import join_truncated
 from ...config.model.cluster import Cluster
+from ...config.model.resolved import ResolvedServices
 from ...config.model.secrets import Secrets
-from ...config.model.service import Published, Services
+from ...config.model.service import Published
 from ...session.facts.model import Facts
 from ...session.facts.service_files import ServiceFile, app_of_path, is_installed, service_file_paths
 from .file_contents import login_files, service_files_of
@@ -69,14 +70,14 @@ def plan_service_files(
     facts: Mapping[str, Facts],
     published: Published | None,
     secrets: Secrets,
-    services: Services | None = None,
+    services: ResolvedServices | None = None,
 ) -> ServiceFilesPlan:
     """Compare the files that the hosts need with those that the probe has listed.
 
     Args:
         facts: The facts of the hosts to plan for.
         published: The cluster's services, with their routes and versions.
-        services: Those of the release to deploy. None plans for all
+        services: Those of the application to deploy. None plans for all
             applications as they are published, so a secret that was set since their deploy is not handed out.
     """
     app = services.app if services is not None else None
@@ -94,7 +95,7 @@ def plan_service_files(
 
 
 def list_needed_files(
-    cluster: Cluster, published: Published, secrets: Secrets, services: Services | None = None
+    cluster: Cluster, published: Published, secrets: Secrets, services: ResolvedServices | None = None
 ) -> tuple[dict[str, dict[str, ServiceFile]], list[ServiceFile]]:
     """Return the files that each host needs, by host and path, and those that Consul must store."""
     catalog = catalog_of(published, services)

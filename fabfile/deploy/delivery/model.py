@@ -23,6 +23,7 @@ from ...common.refusals import Refusal
 from ...config.inventory.registries import has_local_image
 from ...config.model.cluster import Host
 from ...config.model.image import LocalImage, docker_arch, host_arch
+from ...config.model.resolved import ResolvedService, ResolvedServices
 from ...config.model.service import Published, Service, Services
 from ...config.model.versions import differs_only_in_digest, version_digest
 from ...session.facts.model import Facts
@@ -76,10 +77,10 @@ def with_source_digests(
     )
 
 
-def with_rolled_back_versions(services: Services, published: Published) -> Services:
+def with_rolled_back_versions(services: ResolvedServices, published: Published) -> ResolvedServices:
     """Keep each rolled-back service at its previous version while services.yml still specifies the reverted one."""
 
-    def apply_rollback(service: Service) -> Service:
+    def apply_rollback(service: ResolvedService) -> ResolvedService:
         spec = published.services.get(service.name)
         if not (spec and spec.rolled_back_from):
             return service
@@ -99,7 +100,7 @@ def _keeps_digest(service: Service, rolled_back: ServiceSpec) -> bool:
     return service.pull != "always" and rejected is not None and differs_only_in_digest(rolled_back, rejected)
 
 
-def rollback_warnings(services: Services) -> Iterator[str]:
+def rollback_warnings(services: ResolvedServices) -> Iterator[str]:
     """Yield a warning for each service that a rollback keeps at an older version than services.yml specifies."""
     for service in services:
         if service.rollback_spec is not None and not _keeps_digest(service, service.rollback_spec):

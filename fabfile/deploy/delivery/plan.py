@@ -14,7 +14,8 @@ from ...common.errors import RefusedError
 from ...common.formatting import format_bytes
 from ...common.refusals import Refusal
 from ...config.model.image import LocalImage, WorkerBuild
-from ...config.model.service import Published, Services, desired_routes, desired_services
+from ...config.model.resolved import ResolvedServices
+from ...config.model.service import Published, desired_routes, desired_services
 from .model import SourceUpload
 
 # What this machine has of an artifact: an image in its Docker, a source in its cache, or the inputs of a build.
@@ -47,7 +48,7 @@ class Transfer:
         needs: Those of the hosts that lack it, the largest host first.
         holders: The hosts that claim to have it, in the order in which they are tried.
         builder: The worker whose build defines the digest, if none is published. It builds the image if it lacks it.
-        is_required: Whether it belongs to the release that is deployed, so that a failure stops the deploy.
+        is_required: Whether it belongs to the application that is deployed, so that a failure stops the deploy.
     """
 
     artifact: Artifact
@@ -103,7 +104,7 @@ class DeliveryPlan:
     """The transfers to make, in order, and what cannot be provided.
 
     Attributes:
-        second_copies: The needs of unreachable hosts for the release's artifacts that at most one reachable host gets.
+        second_copies: The needs of unreachable hosts for the application's artifacts that at most one reachable host gets.
         pull_retries: The hosts whose failed pulls are repeated, because the image or the login may exist by now.
     """
 
@@ -123,7 +124,7 @@ class DeliveryPlan:
         return [f"+ {transfer.description}" for transfer in self.transfers if transfer.needs]
 
     def new_sources(self, host: str) -> list[SourceUpload]:
-        """Return the release's sources and static files that the host gets."""
+        """Return the application's sources and static files that the host gets."""
         origins = (transfer.local for transfer in self.transfers if transfer.is_required and host in transfer.targets)
         return [origin for origin in origins if isinstance(origin, SourceUpload)]
 
@@ -133,8 +134,8 @@ def is_small_change(sizes: Collection[int]) -> bool:
     return sum(sizes) - max(sizes) <= _MAX_REPEATED_IMAGE_BYTES
 
 
-def catalog_of(published: Published, services: Services | None = None) -> Catalog:
-    """Return the versions of a release's `services` once they are published, or else those of all published services."""
+def catalog_of(published: Published, services: ResolvedServices | None = None) -> Catalog:
+    """Return the versions of `services` once they are published, or else those of all published services."""
     return Catalog(
         desired=published.services if services is None else desired_services(services).services,
         versions=published.versions or ServiceVersions(active=tuple(published.services.values())),
@@ -158,7 +159,7 @@ def decide_transfers(
     Args:
         needs: Those of the reachable hosts, the largest host first.
         holders: The hosts that claim to have each artifact.
-        required: The artifacts of the release.
+        required: The artifacts of the application that is deployed.
         members: The needs of the members of databases, including unreachable ones.
 
     Raises:

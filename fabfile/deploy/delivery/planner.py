@@ -19,26 +19,30 @@ from ...session.artifacts.binaries import cache_dir
 from ...session.artifacts.source_store import SourceStore
 from ...session.facts.model import Facts
 from ...session.ssh.fleet import Fleet
+from .application_build import ApplicationBuild
 from .images import find_missing_images
 from .model import SourceUpload, describe_host, has_content_digest, parse_local_image
 from .plan import DeliveryPlan, LocalOrigin, catalog_of, decide_transfers
-from .release import Release
 from .variants import host_architectures, published_variants
 
 
 def plan_delivery(
-    fleet: Fleet, selected: Collection[str], facts: Mapping[str, Facts], published: Published, release: Release | None = None
+    fleet: Fleet,
+    selected: Collection[str],
+    facts: Mapping[str, Facts],
+    published: Published,
+    build: ApplicationBuild | None = None,
 ) -> DeliveryPlan:
     """Plan how the `selected` hosts get the current and earlier versions of services. Changes no host.
 
     Args:
         facts: Those of all reachable hosts, each of which is a possible origin.
-        release: The application to deploy. None plans for all published services, without a checkout or a build.
+        build: The application to deploy. None plans for all published services, without a checkout or a build.
     """
-    all_needs = _list_code_needs(fleet, facts, published, release)
+    all_needs = _list_code_needs(fleet, facts, published, build)
     needs = _group_by_artifact([need for need in all_needs if need.host in facts], facts)
-    required = {need.artifact for need in all_needs if release and need.is_current}
-    built = release.images.origins if release else {}
+    required = {need.artifact for need in all_needs if build and need.is_current}
+    built = build.images.origins if build else {}
     local: dict[Artifact, LocalOrigin] = {a: built[a.build] for a in required if a.build in built}
     holders = _find_holders(fleet, {a: [need.host for need in own] for a, own in needs.items()}, facts)
     lacking = {a: {need.host for need in own if need.host in selected} - {*holders[a]} for a, own in needs.items()}
@@ -51,7 +55,7 @@ def plan_delivery(
         if source := _find_local_source(artifact, [facts[host] for host in lacking[artifact]], published):
             local[artifact] = source
     builds = {build for by_arch in published_variants(published).values() for build in by_arch.values()}
-    placed = {(service.name, service.member_host) for service in release.services} if release else set()
+    placed = {(service.name, service.member_host) for service in build.services} if build else set()
     members = [need for need in all_needs if (need.service, need.host) in placed]
     plan = decide_transfers(
         needs, holders, local, selected=selected, required=required, published_builds=builds, members=members
@@ -64,8 +68,10 @@ def plan_delivery(
     )
 
 
-def _list_code_needs(fleet: Fleet, facts: Mapping[str, Facts], published: Published, release: Release | None) -> list[Need]:
-    catalog = catalog_of(published, release.services if release else None)
+def _list_code_needs(
+    fleet: Fleet, facts: Mapping[str, Facts], published: Published, build: ApplicationBuild | None
+) -> list[Need]:
+    catalog = catalog_of(published, build.services if build else None)
     architectures = host_architectures(facts, published)
     hosts = {host.name: describe_host(host, architectures.get(host.name)) for host in fleet.cluster.hosts}
     needs = [need for need in list_needs(catalog, hosts) if need.artifact.kind != ArtifactKind.FILE]
@@ -76,7 +82,7 @@ def _list_code_needs(fleet: Fleet, facts: Mapping[str, Facts], published: Publis
 
     def is_relevant(need: Need) -> bool:
         if not need.artifact.build:
-            return release is None  # a release has every build that can be made
+            return build is None  # the deploy has made every variant that it can
         return need.is_current or need.artifact.kind != ArtifactKind.IMAGE or need.host in with_docker
 
     return list(filter(is_relevant, needs))

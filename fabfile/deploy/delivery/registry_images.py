@@ -35,14 +35,14 @@ class Lookup(NamedTuple):
     architectures: tuple[str, ...] = ()
 
 
-def with_registry_architectures(
+def with_registry_architectures[S: Services](
     fleet: Fleet,
-    services: Services,
+    services: S,
     facts: Mapping[str, Facts],
     published: Published,
     report: Reporter,
     docker_installs: Collection[str] = (),
-) -> Services:
+) -> S:
     """Limit the services whose workers differ in architecture to the architectures of their registry images.
 
     The result is recorded in the spec even if the query fails, so each image is queried once.

@@ -48,14 +48,14 @@ class _StoredImage(NamedTuple):
     inspected: Any  # `Id` and `RepoDigests` from `docker image inspect`
 
 
-def pin_tags(
+def pin_tags[S: Services](
     fleet: Fleet,
-    services: Services,
+    services: S,
     facts: Mapping[str, Facts],
     published: Published,
     report: Reporter,
     docker_installs: Collection[str] = (),
-) -> tuple[Services, tuple[str, ...]]:
+) -> tuple[S, tuple[str, ...]]:
     """Pin each tag, and report new digests. A tag that is already deployed causes no query, unless it is pulled.
 
     Args:

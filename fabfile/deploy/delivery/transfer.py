@@ -90,7 +90,7 @@ def deliver(fleet: Fleet, plan: DeliveryPlan, addresses: Mapping[str, str], prog
         failed.extend(Unavailable(need, Reason.COPY_FAILED) for need in transfer.needs if need.host in errors)
 
     with export_directory() as exports:
-        # Earlier versions come first, because the release may reuse their layers and files.
+        # Earlier versions come first, because the new version may reuse their layers and files.
         for is_required in (False, True):
             transfers = (transfer for transfer in plan.transfers if transfer.is_required == is_required)
             run_concurrently(transfers, run, key=lambda transfer: transfer.queue, limit=_MAX_PARALLEL_TRANSFERS)

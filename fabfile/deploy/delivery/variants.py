@@ -73,7 +73,7 @@ def name_version(builds: Builds, known: Iterable[tuple[str, Builds]]) -> tuple[s
     return (f"{repository}:{content_hash(builds)[:32]}" if colon else content_hash(builds)), builds
 
 
-def with_variants(services: Services, variants: Variants) -> Services:
+def with_variants[S: Services](services: S, variants: Variants) -> S:
     """Record the builds of each service's images, and limit it to the architectures that all of them have.
 
     An image without builds sets no limit.

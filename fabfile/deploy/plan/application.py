@@ -29,8 +29,8 @@ from ...config.services.keys.certificates import find_expiring_certificates, fin
 from ...config.services.private_names import check_private_names
 from ...session.facts.model import Facts
 from ...storage.postgres.plan import DatabaseChanges
+from ..delivery.application_build import ApplicationBuild
 from ..delivery.model import rollback_warnings
-from ..delivery.release import Release
 from . import checks
 from .model import ApplicationPlan, Supply
 
@@ -65,23 +65,23 @@ def check_application(cluster: Cluster, services: Services, facts: Mapping[str, 
 
 def plan_application(
     cluster: Cluster,
-    release: Release,
+    build: ApplicationBuild,
     databases: DatabaseChanges,
     *,
     facts: Mapping[str, Facts],
     record: ApplicationRecord,
     supply: Supply,
 ) -> ApplicationPlan:
-    """Compare a release with what its application has published. `record` describes this deploy."""
-    services, published = release.services, databases.published
+    """Compare a build with what its application has published. `record` describes this deploy."""
+    services, published = build.services, databases.published
     before = application_in(published, services.app)
     # After `volume.rename`, only the specs have the new name.
-    record = replace(record, volumes=before.volumes, builds=release.images.inputs)
+    record = replace(record, volumes=before.volumes, builds=build.images.inputs)
     record = replace(record, hostnames=before.record.hostnames) if before.record else record
     after = desired_application(cluster, services, record).with_windows_of(before)
     policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
     return ApplicationPlan(
-        release=release,
+        build=build,
         facts=facts,
         databases=databases,
         before=before,
@@ -98,16 +98,16 @@ def plan_application(
     )
 
 
-def with_completed_release(cluster: Cluster, plan: ApplicationPlan, release: Release) -> ApplicationPlan:
-    """Return the plan with the digests that its release has gained during the delivery."""
-    if release.services == plan.services:
+def with_completed_build(cluster: Cluster, plan: ApplicationPlan, build: ApplicationBuild) -> ApplicationPlan:
+    """Return the plan with the digests that its build has gained during the delivery."""
+    if build.services == plan.services:
         return plan
     record = plan.after.record or ApplicationRecord()
-    after = desired_application(cluster, release.services, record).with_windows_of(plan.before)
+    after = desired_application(cluster, build.services, record).with_windows_of(plan.before)
     handover = plan_handover(plan.before, after) if plan.handover.interim else plan.handover
     # If every copy of a published build was lost, the new one has another digest.
     changed = (f"~ {name} (new image digest)" for name, spec in after.specs.items() if spec != plan.after.specs[name])
-    return replace(plan, release=release, after=after, handover=handover, changes=plan.changes or tuple(changed))
+    return replace(plan, build=build, after=after, handover=handover, changes=plan.changes or tuple(changed))
 
 
 def _desired_rollouts(application: ApplicationState, published: Published) -> dict[str, Rollout]:
@@ -122,7 +122,7 @@ def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Pub
     yield from rollback_warnings(services)
     yield from warnings.find_volume_owner_warnings(services, published)
     yield from warnings.find_service_warnings(services, cluster)
-    yield from warnings.find_anonymous_volume_warnings(services, published, plan.release.images.volumes)
+    yield from warnings.find_anonymous_volume_warnings(services, published, plan.build.images.volumes)
     yield from find_expiring_certificates(services, now)
     yield from find_overlapping_certificates(services, published)
     yield from new_name_warnings(cluster, published.routes, plan.after.routes)

@@ -19,8 +19,9 @@ from ...config.model.application import ApplicationState, with_application
 from ...config.model.cluster import Cluster, Host
 from ...config.model.handover import Handover
 from ...config.model.overrides import Override, list_overrides
+from ...config.model.resolved import ResolvedServices
 from ...config.model.secrets import Secrets
-from ...config.model.service import Published, Service, Services
+from ...config.model.service import Published, Service
 from ...session.artifacts.model import Binaries
 from ...session.facts.addresses import HostAddress
 from ...session.facts.managers import reachable_managers, running_managers, stopped_managers
@@ -29,9 +30,9 @@ from ...session.network.timing import Distance
 from ...storage.postgres.plan import DatabaseChanges, DatabasePlan
 from ...storage.volumes.risks import DataRisk
 from ...storage.volumes.standby.plan import StandbyPlan
+from ..delivery.application_build import ApplicationBuild
 from ..delivery.file_plan import ServiceFilesPlan
 from ..delivery.plan import DeliveryPlan
-from ..delivery.release import Release
 from .diff import HostPlan
 from .hosts import desired_hosts
 from .waves import managers_joining_first
@@ -172,7 +173,7 @@ class ApplicationPlan:
         standby: The changes to the application's standby volumes, or None if there are none.
     """
 
-    release: Release
+    build: ApplicationBuild
     facts: Mapping[str, Facts]
     databases: DatabaseChanges
     before: ApplicationState
@@ -193,8 +194,8 @@ class ApplicationPlan:
         return self.databases.secrets
 
     @property
-    def services(self) -> Services:
-        return self.release.services
+    def services(self) -> ResolvedServices:
+        return self.build.services
 
     @property
     def publishes(self) -> bool:

@@ -13,7 +13,7 @@ from fabfile.common.errors import InputError, LockLostError, OutdatedPlanError
 from fabfile.config.model.application import ApplicationState, desired_application
 from fabfile.config.model.service import Published, Services, desired_routes
 from fabfile.deploy.application_flow import _record_commit
-from fabfile.deploy.delivery.release import Release
+from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.plan.model import ApplicationPlan
 from fabfile.deploy.plan.observe import read_under_lock
 from fabfile.deploy.publish import ApplicationChange, fetch_application, publish_application, with_served_routes
@@ -167,7 +167,7 @@ def test_recorded_commit_does_not_count_as_another_command(operator: Operator) -
     before = operator.read("shop")
     assert before.record
     after = replace(before, record=replace(before.record, commit=Commit(id="a" * 12)))
-    plan = ApplicationPlan(release=Release(site("shop")), facts={}, databases=Mock(), before=before, after=after)
+    plan = ApplicationPlan(build=ApplicationBuild(site("shop")), facts={}, databases=Mock(), before=before, after=after)
     plan = _record_commit(operator.servers, plan)
     # The delivery has built a lost image again, so the same deploy publishes after all.
     operator.apply(replace(operator.plan(site("shop", version=2)), before=plan.before))

@@ -11,12 +11,13 @@ from typing import Any
 from fabfile.config.model.application import desired_application, with_application
 from fabfile.config.model.backups import with_repositories, with_volume_policies
 from fabfile.config.model.cluster import Cluster, Host
+from fabfile.config.model.resolved import as_resolved
 from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
+from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.delivery.model import SourceUpload
 from fabfile.deploy.delivery.planner import plan_delivery
-from fabfile.deploy.delivery.release import Release
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
@@ -39,7 +40,12 @@ def cluster_plan(facts: Mapping[str, Facts], host_plans: Mapping[str, HostPlan],
 def application_plan(services: Services, secrets: Secrets = SECRETS, **fields: Any) -> ApplicationPlan:
     """Return the plan of an application's first deploy. `fields` are set on the result."""
     plan = plan_application(
-        CLUSTER, Release(services), no_databases(Published(), secrets), facts={}, record=ApplicationRecord(), supply=Supply()
+        CLUSTER,
+        ApplicationBuild(as_resolved(services)),
+        no_databases(Published(), secrets),
+        facts={},
+        record=ApplicationRecord(),
+        supply=Supply(),
     )
     return replace(plan, **fields)
 
@@ -64,7 +70,13 @@ def published_applications(*applications: Services, cluster: Cluster = CLUSTER) 
 
 def source_uploads(services: Services, hosts: Iterable[Host], facts: Mapping[str, Facts]) -> dict[str, list[SourceUpload]]:
     """Return the sources that the first deploy of these packed services delivers, by host."""
-    plan = plan_delivery(Fleet(replace(CLUSTER, hosts=tuple(hosts))), facts.keys(), facts, Published(), Release(services))
+    plan = plan_delivery(
+        Fleet(replace(CLUSTER, hosts=tuple(hosts))),
+        facts.keys(),
+        facts,
+        Published(),
+        ApplicationBuild(as_resolved(services)),
+    )
     return {host: sources for host in facts if (sources := plan.new_sources(host))}
 
 

@@ -12,7 +12,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import with_application
 from fabfile.config.model.service import Published
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
-from fabfile.deploy.delivery.release import Release
+from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.plan.application import check_conflicts, plan_application
 from fabfile.deploy.plan.model import Supply
 from fabfile.session.state.inventory import check_hosts_listed
@@ -36,7 +36,7 @@ class Deploys:
         services = parse_services_text(file.read_text(), file, environment=environment)
         record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
         plan = plan_application(
-            CLUSTER, Release(services), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
+            CLUSTER, ApplicationBuild(services), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
         )
         plan = replace(plan, ancestry=ancestry)
         risks = application_checkout_risks(CLUSTER, plan, published)

@@ -14,6 +14,7 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.resolved import as_resolved
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
@@ -141,7 +142,7 @@ def test_rollback_restores_previous_version_and_is_reversible(store: Any) -> Non
     store.run()
     assert {name: spec.env for name, spec in published.services.items()} == {"web": {"A": "1"}, "api": {"A": "1"}}
     configured = Services((NEW, other), Path("/ops/services.yml"))
-    assert diff_services(published, with_rolled_back_versions(configured, published)) == ()
+    assert diff_services(published, with_rolled_back_versions(as_resolved(configured), published)) == ()
     roll_back(store, plan_service_rollback(store, "web"))
     assert store.desired() == desired_services(configured)
 

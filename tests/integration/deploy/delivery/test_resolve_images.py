@@ -23,9 +23,9 @@ from fabfile.config.model.service import Published, Services
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services import parser
 from fabfile.deploy.delivery import images, registry_images, resolve_images
+from fabfile.deploy.delivery.application_build import ApplicationBuild, build_application, resolve_remaining_tags
 from fabfile.deploy.delivery.plan import DeliveryPlan
 from fabfile.deploy.delivery.planner import plan_delivery
-from fabfile.deploy.delivery.release import Release, build_release, resolve_remaining_tags
 from fabfile.deploy.delivery.resolve_images import resolve_service_images
 from fabfile.deploy.delivery.transfer import deliver
 from fabfile.deploy.plan.model import Supply
@@ -82,7 +82,7 @@ class DockerPair:
 
     def plan(self, fields: str) -> DeliveryPlan:
         facts = {"m1": bare_facts(docker="ready")}
-        return plan_delivery(self.fleet, facts.keys(), facts, Published(), Release(*self.resolve(fields)))
+        return plan_delivery(self.fleet, facts.keys(), facts, Published(), ApplicationBuild(*self.resolve(fields)))
 
 
 @pytest.fixture
@@ -340,7 +340,7 @@ def test_rolled_back_tag_keeps_its_digest(dockers: DockerPair, monkeypatch: pyte
 def release(dockers: DockerPair, fields: str, published: Published, *, pull: bool = False) -> ServiceSpec:
     services = parser.parse_services(f"services: {{web: {{{fields}}}}}", dockers.local / "services.yml")
     facts = {"m1": bare_facts(docker="ready")}
-    built = build_release(dockers.fleet, replace(services, pulled_at=int(pull)), facts, published, SECRETS, print)
+    built = build_application(dockers.fleet, replace(services, pulled_at=int(pull)), facts, published, SECRETS, print)
     return built.services.service("web").spec()
 
 
@@ -415,7 +415,7 @@ def test_deploy_that_installs_docker_pins_the_tag(dockers: DockerPair, monkeypat
     answer_lookups(monkeypatch, OLD, OLD)
     configured = parser.parse_services(f"services: {{web: {{image: app, pull: {pull}}}}}", dockers.local / "services.yml")
     facts = {"m1": bare_facts(docker="none")}
-    planned = build_release(dockers.fleet, configured, facts, Published(), SECRETS, print)
+    planned = build_application(dockers.fleet, configured, facts, Published(), SECRETS, print)
     assert planned.unresolved_tags == {"app"}
     services = resolve_remaining_tags(dockers.fleet, planned, facts, ["m1"], print).services
     first = services.service("web").spec()

@@ -16,10 +16,10 @@ from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.checkouts import record_without_changes
 from fabfile.deploy.delivery import registry_images
+from fabfile.deploy.delivery.application_build import build_application
 from fabfile.deploy.delivery.plan import DeliveryPlan
 from fabfile.deploy.delivery.planner import plan_delivery
 from fabfile.deploy.delivery.registry_images import Lookup
-from fabfile.deploy.delivery.release import build_release
 from fabfile.deploy.delivery.variants import name_version, published_variants
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
@@ -68,19 +68,19 @@ class Project:
         cluster = replace(CLUSTER, hosts=tuple(Host(name, name, ("worker",)) for name in FACTS))
         parsed = parse_services(f"services: {{{services}}}", self.directory / "services.yml")
         facts = {name: FACTS[name] for name in hosts}
-        release = build_release(
+        build = build_application(
             Fleet(cluster), replace(parsed, app=app, pulled_at=int(pull)), facts, self.published, SECRETS, print
         )
-        plan = plan_delivery(Fleet(cluster), hosts, facts, self.published, release)
+        plan = plan_delivery(Fleet(cluster), hosts, facts, self.published, build)
         self.stored |= {(host, item.artifact.name) for item in plan.transfers for host in item.targets}
         digests = {
             item.artifact.build: {item.artifact.arch: f"by {item.builder}"} for item in plan.transfers if item.builder
         }
-        resolved = release.with_build_digests(digests).services
+        resolved = build.with_build_digests(digests).services
         specs = {service.name: service.spec() for service in resolved}
         versions = ServiceVersions(active=tuple(specs.values()), previous=tuple(self.published.services.values()))
         planned = plan_application(
-            cluster, release, no_databases(self.published, SECRETS), facts=facts, record=ApplicationRecord(), supply=Supply()
+            cluster, build, no_databases(self.published, SECRETS), facts=facts, record=ApplicationRecord(), supply=Supply()
         )
         record = planned.after.record if planned.publishes else record_without_changes(planned) or planned.before.record
         self.published = Published(

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.config.model.resolved import as_resolved
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services
 from fabfile.config.model.service_diff import diff_services
@@ -50,7 +51,7 @@ NEW = replace(OLD, source_sha256="b" * 64, env={"A": "2"}, replicas=Replicas(min
 
 
 def services(service: Service) -> Services:
-    return Services((service,), Path("/ops/services.yml"))
+    return as_resolved(Services((service,), Path("/ops/services.yml")))
 
 
 def published(service: Service) -> Published:

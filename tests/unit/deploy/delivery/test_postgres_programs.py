@@ -13,7 +13,7 @@ from fabfile.common.resources import REMOTE_DIR
 from fabfile.config.model.image import WorkerBuild
 from fabfile.config.model.postgres import RECIPE, Layout, find_databases
 from fabfile.config.model.service import Published
-from fabfile.deploy.delivery import build_images, release, resolve_images
+from fabfile.deploy.delivery import application_build, build_images, resolve_images
 from fabfile.deploy.delivery.file_contents import service_files_of
 from fabfile.deploy.delivery.planner import plan_delivery
 from fabfile.deploy.delivery.registry_images import Lookup
@@ -31,12 +31,12 @@ HOSTS = ("w1", "w2", "w3")
 STORED = with_passwords(SECRETS, {"DB_PASSWORD": "a", "DB_ADMIN_PASSWORD": "b"})
 
 
-def build(image: str, members: int, published: Published, pulled_at: int = 0) -> release.Release:
+def build(image: str, members: int, published: Published, pulled_at: int = 0) -> application_build.ApplicationBuild:
     parsed = parse_application("", db={"postgres": 17, "image": image, "replicas": members})
     facts = dict.fromkeys(HOSTS, bare_facts(docker="ready") if pulled_at else bare_facts())
     services = with_layouts(replace(parsed, pulled_at=pulled_at), {"db": Layout(1, HOSTS)} if members > 1 else {})
     with Fleet(make_cluster(**dict.fromkeys(HOSTS, "worker"))) as fleet:
-        return release.build_release(fleet, services, facts, published, STORED, print)
+        return application_build.build_application(fleet, services, facts, published, STORED, print)
 
 
 def test_proxy_and_members_share_one_build_on_a_worker() -> None:

@@ -16,10 +16,10 @@ from fabfile.config.model.cluster import Host
 from fabfile.config.model.image import LocalImage, WorkerBuild
 from fabfile.config.model.service import Published, Service, Services
 from fabfile.deploy.delivery import planner, transfer
+from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.delivery.model import SourceUpload
 from fabfile.deploy.delivery.plan import DeliveryPlan, Transfer
 from fabfile.deploy.delivery.progress import with_upload_progress
-from fabfile.deploy.delivery.release import Release
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.session.ssh.execute import CommandResult
 from fabfile.session.ssh.fleet import Fleet
@@ -151,5 +151,7 @@ def test_unreachable_hosts_are_awaited_unless_two_others_get_the_version(
 ) -> None:
     service = Service(name="web", check=make_spec().check, command=("run",), source_sha256="ab" * 32)
     facts = dict.fromkeys(reachable.split(), bare_facts())
-    plan = planner.plan_delivery(cast(Fleet, fleet), facts, facts, Published(), Release(Services(entries=(service,))))
+    plan = planner.plan_delivery(
+        cast(Fleet, fleet), facts, facts, Published(), ApplicationBuild(Services(entries=(service,)))
+    )
     assert [need.host for need in plan.second_copies] == awaited.split()

@@ -12,7 +12,7 @@ from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Published, Services
 from fabfile.deploy.container_data import replaced_specs
-from fabfile.deploy.delivery.release import Release
+from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
 from fabfile.operations.apps import operations
@@ -29,7 +29,12 @@ def test_renamed_volume_still_belongs_to_the_removed_application() -> None:
     renamed = published_applications(parse_application("shop", db={"image": "db:1", "volumes": ["new:/data"]}))
     published = replace(renamed, records={"shop": record})
     plan = plan_application(
-        CLUSTER, Release(Services(app="shop")), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
+        CLUSTER,
+        ApplicationBuild(Services(app="shop")),
+        no_databases(published, SECRETS),
+        facts={},
+        record=record,
+        supply=Supply(),
     )
     assert "shop_new" in plan.after.volumes
 
@@ -88,6 +93,11 @@ def test_containers_without_a_published_spec_are_checked_for_data(name: str, ima
     running = [s.spec() for app in ("shop", "blog") for s in parse_application(app, web={"image": "web:1"})]
     services, withheld = parse_application("shop", **{name: {"image": image}}), Published(unreadable={"shop_web": "shop"})
     plan = plan_application(
-        CLUSTER, Release(services), no_databases(withheld, SECRETS), facts={}, record=ApplicationRecord(), supply=Supply()
+        CLUSTER,
+        ApplicationBuild(services),
+        no_databases(withheld, SECRETS),
+        facts={},
+        record=ApplicationRecord(),
+        supply=Supply(),
     )
     assert list(replaced_specs(plan, running, {})) == running[:count]

@@ -11,7 +11,7 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.application import application_in, with_application
 from fabfile.config.model.service import Published
 from fabfile.config.placement.capacity import Workload
-from fabfile.deploy.delivery.release import Release
+from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import ApplicationPlan, Supply
 from fabfile.deploy.publish import ApplicationChange, plan_writes
@@ -46,7 +46,12 @@ CLOSED = replace(
 def plan(**services: Any) -> ApplicationPlan:
     parsed = parse_application("shop", **services)
     return plan_application(
-        CLUSTER, Release(parsed), no_databases(CLOSED, SECRETS), facts={}, record=ApplicationRecord(), supply=Supply()
+        CLUSTER,
+        ApplicationBuild(parsed),
+        no_databases(CLOSED, SECRETS),
+        facts={},
+        record=ApplicationRecord(),
+        supply=Supply(),
     )
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.resolved import as_resolved
 from fabfile.config.model.service import Service, Services, desired_services
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.storage.backups.model import Backup, BackupListing, Unreadable
@@ -81,7 +82,7 @@ def test_rename_reads_every_record_that_it_needs() -> None:
 
 def test_rolled_back_version_stays_rejected() -> None:
     def rolled_back(volume: str) -> dict[str, object]:
-        rejected = service(volume)
+        (rejected,) = as_resolved(Services((service(volume),)))
         active = build_rollback_spec(rejected.spec(), service(volume, version="1").spec())
         return published(replace(rejected, rollback_spec=active)) | {keys.PREVIOUS_VERSIONS.of("db"): rejected.spec()}
 

@@ -1,4 +1,4 @@
-"""Build the release of an application: the final form of its services, and the origins of their artifacts."""
+"""Build an application: the final form of its services, and the origins of their artifacts."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from nexus_agents.protocol.spec import content_hash
 
 from ...common.formatting import Reporter
 from ...config.model.image import ResolvedImages
+from ...config.model.resolved import ResolvedService, ResolvedServices, as_resolved
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
 from ...config.services.shared_releases import shares_code
@@ -27,8 +28,8 @@ from .variants import Variants, images_of
 
 
 @dataclass(frozen=True, slots=True)
-class Release:
-    """What a deploy delivers and publishes. Only `build_release` creates one.
+class ApplicationBuild:
+    """What a deploy delivers and publishes. Only `build_application` creates one.
 
     Attributes:
         services: Their specs and routes are final, and have the digest of each artifact.
@@ -36,25 +37,28 @@ class Release:
         unresolved_tags: The images of registries that no worker can look up until it has Docker.
     """
 
-    services: Services
+    services: ResolvedServices
     images: ResolvedImages = field(default_factory=ResolvedImages)
     unresolved_tags: frozenset[str] = frozenset()
 
-    def with_build_digests(self, digests: Variants) -> Release:
+    def with_build_digests(self, digests: Variants) -> ApplicationBuild:
         """Record the content digests of builds on workers, given by build and architecture. No revision changes."""
 
-        def record(service: Service) -> Service:
-            builds = (build for by_arch in service.variants.values() for build in by_arch.values())
-            own = {build: digests[build] for build in builds if build in digests}
+        def record(service: ResolvedService) -> ResolvedService:
+            names = (name for by_arch in service.variants.values() for name in by_arch.values())
+            own = {name: digests[name] for name in names if name in digests}
             return replace(service, build_digests={**service.build_digests, **own}) if own else service
 
         return replace(self, services=replace(self.services, entries=tuple(map(record, self.services))))
 
 
-def build_release(
+def build_application(
     fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets, report: Reporter
-) -> Release:
+) -> ApplicationBuild:
     """Build the sources and images of services.yml, pin its tags, and apply the rollbacks. Changes no host.
+
+    Args:
+        services: With their databases expanded by `plan_databases`.
 
     Raises:
         NexusError: A build fails, or an image or a secret is not found.
@@ -68,10 +72,11 @@ def build_release(
         if kept and kept != published.services[service.name] and kept.image == service.image:
             report(f"{service.name}: keeping the previous image, because the newer one was rejected; --pull retries the tag")
     with_scripts = with_server_scripts(with_images, accepted)
-    final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_scripts), secrets), published)
-    release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))
+    resolved = as_resolved(with_secret_digests(_with_shared_builds(with_scripts), secrets))
+    final = with_rolled_back_versions(resolved, published)
+    build = ApplicationBuild(final, images, _find_unresolved_tags(fleet, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
-    return release.with_build_digests({build: digests for spec in specs for build, digests in spec.build_digests.items()})
+    return build.with_build_digests({name: digests for spec in specs for name, digests in spec.build_digests.items()})
 
 
 def _with_shared_builds(services: Services) -> Services:
@@ -94,15 +99,15 @@ def _find_unresolved_tags(
 
 
 def resolve_remaining_tags(
-    fleet: Fleet, release: Release, facts: Mapping[str, Facts], docker_installs: Collection[str], report: Reporter
-) -> Release:
+    fleet: Fleet, build: ApplicationBuild, facts: Mapping[str, Facts], docker_installs: Collection[str], report: Reporter
+) -> ApplicationBuild:
     """Look up the `unresolved_tags` before publishing. Otherwise the next deploy would, and restart the services.
 
     Args:
         docker_installs: The hosts that have received Docker since `facts` were gathered.
     """
-    if not (release.unresolved_tags and docker_installs):
-        return release
-    pinned, _ = pin_tags(fleet, release.services, facts, Published(), report, docker_installs)
+    if not (build.unresolved_tags and docker_installs):
+        return build
+    pinned, _ = pin_tags(fleet, build.services, facts, Published(), report, docker_installs)
     final = with_registry_architectures(fleet, pinned, facts, Published(), report, docker_installs)
-    return replace(release, services=final, unresolved_tags=frozenset())
+    return replace(build, services=final, unresolved_tags=frozenset())
