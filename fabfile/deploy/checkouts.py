@@ -44,20 +44,20 @@ def describe_checkout(services: Services, deployed: ApplicationRecord) -> tuple[
     return replace(deployed, commit=commit, at=int(time.time()), operator=operator, checkout=checkout), ancestry
 
 
-def record_without_changes(plan: ApplicationPlan) -> ApplicationRecord | None:
+def record_without_changes(plan: ApplicationPlan, ancestry: Ancestry) -> ApplicationRecord | None:
     """Return the record of a deploy that changes nothing, or None if the stored one should stay."""
     stored = plan.before.record
-    record = _with_newer_commit(plan) or (stored and replace(stored, builds=plan.build.images.inputs))
+    record = _with_newer_commit(plan, ancestry) or (stored and replace(stored, builds=plan.build.images.inputs))
     return None if record == stored else record
 
 
-def _with_newer_commit(plan: ApplicationPlan) -> ApplicationRecord | None:
+def _with_newer_commit(plan: ApplicationPlan, ancestry: Ancestry) -> ApplicationRecord | None:
     """Return the record if it has a newer commit, so that older checkouts know that they are behind.
 
     It may never be pushed, so a checkout that continues from the previous commit is still accepted.
     """
     old, record = plan.before.record.commit if plan.before.record else None, plan.after.record
-    if not (record and record.commit) or plan.ancestry in (Ancestry.BEHIND, Ancestry.UNRELATED):
+    if not (record and record.commit) or ancestry in (Ancestry.BEHIND, Ancestry.UNRELATED):
         return None
     if old is None:
         return record
@@ -72,19 +72,21 @@ def hosts_checkout_risks(cluster: Cluster) -> tuple[DataRisk, ...]:
     return _outdated_risks(HOSTS_FILE, compare_hosts_file(cluster), f"the deployed {cluster.source.name}")
 
 
-def application_checkout_risks(cluster: Cluster, plan: ApplicationPlan, published: Published) -> tuple[DataRisk, ...]:
+def application_checkout_risks(
+    cluster: Cluster, plan: ApplicationPlan, ancestry: Ancestry, published: Published
+) -> tuple[DataRisk, ...]:
     """Return the risks of an outdated checkout, and of a project that is already deployed under another name."""
     record, is_environment = plan.before.record, bool(plan.services.environment)
     renamed = () if plan.before.specs or is_environment else tuple(_rename_risks(cluster, plan.after, published))
-    switches_branch = is_environment and plan.ancestry is not Ancestry.UNRELATED
+    switches_branch = is_environment and ancestry is not Ancestry.UNRELATED
     if not (plan.publishes and record and record.commit) or switches_branch:
         return renamed
     edits = " with uncommitted changes" if record.commit.is_dirty else ""
     deployed = f"commit {record.commit.id}{edits}, which {record.operator} deployed"
-    if plan.ancestry is Ancestry.UNRELATED and plan.after.record and not plan.after.record.commit:
+    if ancestry is Ancestry.UNRELATED and plan.after.record and not plan.after.record.commit:
         message = f"this directory has no Git history, so it may be older than {deployed}"
         return (DataRisk(RiskKind.UNRELATED, (plan.before.name,), message, "deploy from a clone, with git installed"),)
-    return (*_outdated_risks(plan.before.name, plan.ancestry, deployed), *renamed)
+    return (*_outdated_risks(plan.before.name, ancestry, deployed), *renamed)
 
 
 def _outdated_risks(subject: str, ancestry: Ancestry, deployed: str) -> tuple[DataRisk, ...]:

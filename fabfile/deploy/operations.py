@@ -40,7 +40,7 @@ from ..session.workspace.vault.store import Vault
 from ..storage.volumes.risk_review import accept_risks, describe_accepted, may_not_occur, show_risks
 from ..storage.volumes.risks import parse_data_state
 from .agent_versions import refuse_outdated, require_supported_cluster
-from .application_flow import apply_application, prepare_application
+from .application_flow import apply_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
@@ -50,14 +50,18 @@ from .plan.dns import diff_records
 from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
 from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
-from .plan.placement import check_placement, fit_handover
+from .plan.placement import check_placement
 from .plan.planner import published_after
 from .plan.resolve import check_identity
 from .postgres import apply_moves, plan_moves
+from .prepare_application import prepare_application
 from .progress_views import ConsoleProgress, JsonProgress, create_progress
-from .recovery_time import print_time_before_release
 from .rollout.execute import refuse_unlisted_primary
-from .standby import apply_other_standbys, with_standbys
+from .steps.handover import fit_handover
+from .steps.publication import RecordCommit
+from .steps.recovery_time import print_time_before_release
+from .steps.release_commands import RetryFailures
+from .steps.standby import apply_other_standbys, standby_plans, with_standbys
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -197,20 +201,23 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
     after = with_application(after, application.after) if application else after
     servers = fleet.select(running_managers(cluster, plan.observed.facts))
     if plan.has_changes:
-        outdated = application_checkout_risks(cluster, application, before) if application else ()
+        outdated = (
+            application_checkout_risks(cluster, application, application.step(RecordCommit).ancestry, before)
+            if application
+            else ()
+        )
         plan = replace(plan, data_risks=(*find_deploy_risks(plan), *outdated))
     if application:  # the retry of a failed version replaces containers too
         by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
         assigned = parse_data_state(plan.observed.values).assigned_hosts
         replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()), assigned)
-        standby_risks = application.standby.risks if application.standby else ()
         in_containers = fetch_container_risks(
             fleet, plan.observed.facts, list(replaced), assigned, application.after.specs.values()
         )
-        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.databases.risks, *standby_risks))
+        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.risks))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)
-        plan = replace(plan, placement_notes=check_placement(plan, after, workload))
+        plan = replace(plan, placement_notes=check_placement(plan, after, workload, standby_plans(plan)))
         plan = replace(plan, application=application and fit_handover(application, after, workload))
     if application and (read_only or application.publishes):
         mounted = {volume for spec in application.before.specs.values() for volume in spec.pinned_volumes}
@@ -242,8 +249,8 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
         targets = ", ".join(plan.changed_hosts) or f"the {_subject(plan)}"
         confirm(f"Change {targets} of cluster {plan.cluster.name}{describe_accepted(plan.data_risks)}?", request.yes)
     elif application := plan.application:
-        if application.failed_releases:
-            confirm(f"Retry the failed release command of {', '.join(application.failed_releases)}?", request.yes)
+        if failed := application.step(RetryFailures).release_commands:
+            confirm(f"Retry the failed release command of {', '.join(failed)}?", request.yes)
         if application.retries:
             accepted = describe_accepted(plan.data_risks)
             confirm(f"Retry the failed version of {', '.join(application.retries)}{accepted}?", request.yes)

@@ -1,41 +1,32 @@
-"""The steps of a deploy that concern databases: move members between workers, and limit the damage of a failure."""
+"""Move the members of databases between workers, after the cluster flow has changed the hosts."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from dataclasses import replace
-
-from invoke.exceptions import Exit
 
 from nexus_agents.protocol.application_record import ServiceSettings
 from nexus_agents.protocol.capacity import can_run_on, request_mb
-from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
 
 from ..common.errors import OutdatedPlanError
 from ..common.polling import Attempts
 from ..config.model.application import application_in, with_application
 from ..config.model.postgres import MEMBERS, Database, find_databases
 from ..config.model.service import Published
-from ..config.model.versions import NO_REJECTED_VERSION, find_rollback_blocker
 from ..health.postgres.members import query_members
-from ..health.queries import fetch_services_health
 from ..session.console.activity import Activity
 from ..session.console.output import print_message
-from ..session.consul_client.application_lock import ApplicationLock, application_lock
+from ..session.consul_client.application_lock import application_lock
 from ..session.facts.managers import running_managers
 from ..session.ssh.fleet import Fleet
-from ..session.ssh.remote import Remote
 from ..storage.postgres.operations import fetch_workers, with_disks
 from ..storage.postgres.plan import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
 from ..storage.volumes.postgres import retire_copies
-from .plan.model import ApplicationPlan, ClusterPlan
+from .plan.model import ClusterPlan
 from .plan.observe import probe_hosts, read_under_lock
 from .progress_views import ConsoleProgress
-from .publish import ApplicationChange, fetch_application, publish_application
+from .publish import ApplicationChange, publish_application
 from .supply import plan_published_supply, supply_hosts
-from .wait import wait_for_services
 
 _JOIN_TIMEOUT = 120.0  # seconds; the copy of a large database continues after the command
 
@@ -103,43 +94,3 @@ def _wait_until_joined(fleet: Fleet, database: Database) -> None:
             if (ready := sum(member.is_ready for member in members)) == MEMBERS or not ready:
                 break
     print_message(f"{database.name}: {ready} of {MEMBERS} members are ready{'' if ready == MEMBERS else '; see inv status'}")
-
-
-def reconnect_previous_versions(
-    fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPlan, lock: ApplicationLock
-) -> None:
-    """After a failed deploy that has changed a password, give the new secrets to the versions that stay.
-
-    A reverted version keeps its own secrets, which the database now rejects. The next deploy tries the new version again.
-    """
-    if not plan.databases.password_changes:
-        return
-    specs, states = {}, fetch_services_health(servers).services
-    versions = read_under_lock(servers, lock).published.versions or ServiceVersions()
-    for name in (s.name for s in states if s.is_reverted or s.postponed_reason or not s.is_converged):
-        if (new := plan.after.specs.get(name)) and (spec := with_new_secrets(new, versions)):
-            specs[name] = spec
-    if specs:
-        print_message(f"{', '.join(specs)}: restarting the previous version with the database's new password")
-        current = fetch_application(servers, plan.after.name)
-        change = ApplicationChange(before=current, after=replace(current, specs={**current.specs, **specs}))
-        publish_application(fleet, servers, change, lock)
-        with suppress(Exit):  # the deploy has already failed
-            wait_for_services(fleet, plan.services, set(specs), updated=specs)
-
-
-def with_new_secrets(failed: ServiceSpec, versions: ServiceVersions) -> ServiceSpec | None:
-    """Return the version that runs in place of `failed`, updated with the secrets of `failed`.
-
-    Return None if there is no such version, if it cannot be restored, or if the new secrets do not affect it.
-
-    The running version is not always the previously published version, which may have failed too. The primary treats the
-    result as a rollback and skips its release command, because the schema may now be newer than its code.
-    """
-    running = versions.running_instead_of(failed)
-    if running is None or failed.engine or find_rollback_blocker(failed, running):
-        return None
-    spec = with_current_settings(running, failed)
-    if spec.revision == running.revision:  # its secrets are unchanged, or it uses other ones
-        return None
-    return replace(spec, rolled_back_from=spec.rolled_back_from or NO_REJECTED_VERSION)

@@ -14,7 +14,7 @@ from ..session.network.timing import MOST_TOLERANT, describe_distances, describe
 from ..storage.volumes.risk_review import show_risks
 from .delivery.model import SourceUpload
 from .plan.diff import HostPlan, describe_host_plan
-from .plan.model import ClusterPlan, DeployPlan
+from .plan.model import ClusterPlan, DeployPlan, Section
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
 
 
@@ -141,9 +141,7 @@ def service_lines(plan: DeployPlan) -> Iterator[str]:
     if application := plan.application:
         is_unknown = plan.observed.published is None and plan.hosts and plan.hosts.deployed_hosts
         yield from (f"?{line[1:]}" if is_unknown and line.startswith("+") else line for line in application.changes)
-        yield from (move.description for move in application.handover.moves)
-        for name, revision in application.retries.items():
-            yield f"> {name} (the deploy retries the {application.rollouts[name].state} version {revision})"
+        yield from application.lines(Section.ROUTES, Section.RETRIES)
 
 
 def engine_lines(plan: DeployPlan) -> list[str]:

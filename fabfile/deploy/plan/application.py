@@ -1,38 +1,26 @@
-"""Plan the application flow: the changes that make one application match its services.yml."""
+"""Check an application against the cluster, and find what its plan warns about."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
-
-from nexus_agents.protocol.application_record import ApplicationRecord
-from nexus_agents.protocol.rollouts import Rollout
 
 from ...common.errors import InputError, RefusedError
 from ...common.refusals import Refusal
 from ...config.model.application import (
-    ApplicationState,
     application_in,
-    desired_application,
-    diff_settings,
     list_applications,
 )
-from ...config.model.backups import diff_policies, with_volume_policies
 from ...config.model.cluster import Cluster
-from ...config.model.handover import plan_handover
 from ...config.model.service import Published, Services
-from ...config.model.service_diff import diff_services
 from ...config.services import warnings
 from ...config.services.certificate_limits import new_name_warnings
 from ...config.services.conflicts import find_conflicts, find_identity_conflict
 from ...config.services.keys.certificates import find_expiring_certificates, find_overlapping_certificates
 from ...config.services.private_names import check_private_names
 from ...session.facts.model import Facts
-from ...storage.postgres.plan import DatabaseChanges
-from ..delivery.application_build import ApplicationBuild
 from ..delivery.model import rollback_warnings
 from . import checks
-from .model import ApplicationPlan, Supply
+from .model import ApplicationPlan
 
 
 def check_conflicts(services: Services, published: Published) -> None:
@@ -61,59 +49,6 @@ def check_application(cluster: Cluster, services: Services, facts: Mapping[str, 
     if is_first or (has_backups and set(repositories) != set(cluster.backups)):
         message = f"the cluster's backup repositories differ from those in {cluster.source.name}"
         raise RefusedError(Refusal.NOT_CONFIGURED, message, "deploy the hosts first: inv deploy --hosts all")
-
-
-def plan_application(
-    cluster: Cluster,
-    build: ApplicationBuild,
-    databases: DatabaseChanges,
-    *,
-    facts: Mapping[str, Facts],
-    record: ApplicationRecord,
-    supply: Supply,
-) -> ApplicationPlan:
-    """Compare a build with what its application has published. `record` describes this deploy."""
-    services, published = build.services, databases.published
-    before = application_in(published, services.app)
-    # After `volume.rename`, only the specs have the new name.
-    record = replace(record, volumes=before.volumes, builds=build.images.inputs)
-    record = replace(record, hostnames=before.record.hostnames) if before.record else record
-    after = desired_application(cluster, services, record).with_windows_of(before)
-    policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
-    return ApplicationPlan(
-        build=build,
-        facts=facts,
-        databases=databases,
-        before=before,
-        after=after,
-        changes=(
-            *diff_services(published, services),
-            *diff_settings(before, after),
-            *databases.check_and_describe(after.specs),
-        ),
-        backup_changes=diff_policies(published.backups, policies, services.standby_volumes),
-        supply=supply,
-        handover=plan_handover(before, after),
-        rollouts=_desired_rollouts(after, published),
-    )
-
-
-def with_completed_build(cluster: Cluster, plan: ApplicationPlan, build: ApplicationBuild) -> ApplicationPlan:
-    """Return the plan with the digests that its build has gained during the delivery."""
-    if build.services == plan.services:
-        return plan
-    record = plan.after.record or ApplicationRecord()
-    after = desired_application(cluster, build.services, record).with_windows_of(plan.before)
-    handover = plan_handover(plan.before, after) if plan.handover.interim else plan.handover
-    # If every copy of a published build was lost, the new one has another digest.
-    changed = (f"~ {name} (new image digest)" for name, spec in after.specs.items() if spec != plan.after.specs[name])
-    return replace(plan, build=build, after=after, handover=handover, changes=plan.changes or tuple(changed))
-
-
-def _desired_rollouts(application: ApplicationState, published: Published) -> dict[str, Rollout]:
-    records = published.versions.rollouts if published.versions else {}
-    specs = {name: spec for name, spec in application.specs.items() if name not in published.stops}
-    return {name: records[name] for name in specs if name in records and records[name].revision == specs[name].revision}
 
 
 def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Published, now: float) -> Iterator[str]:

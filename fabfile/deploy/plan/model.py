@@ -5,8 +5,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import Enum, Flag, auto
 
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -14,10 +15,8 @@ from nexus_agents.protocol.timing import TimingProfile
 from nexus_agents.protocol.view import KvView
 
 from ...common.errors import HostError
-from ...config.model.ancestry import Ancestry
 from ...config.model.application import ApplicationState, with_application
 from ...config.model.cluster import Cluster, Host
-from ...config.model.handover import Handover
 from ...config.model.overrides import Override, list_overrides
 from ...config.model.resolved import ResolvedServices
 from ...config.model.secrets import Secrets
@@ -27,7 +26,7 @@ from ...session.facts.addresses import HostAddress
 from ...session.facts.managers import reachable_managers, running_managers, stopped_managers
 from ...session.facts.model import Facts
 from ...session.network.timing import Distance
-from ...storage.postgres.plan import DatabaseChanges, DatabasePlan
+from ...storage.postgres.plan import DatabasePlan
 from ...storage.volumes.risks import DataRisk
 from ...storage.volumes.standby.plan import StandbyPlan
 from ..delivery.application_build import ApplicationBuild
@@ -156,46 +155,104 @@ class ClusterPlan:
         return stopped_managers(self.cluster, self.facts)
 
 
+class Section(Enum):
+    """A part of the printed plan. Within one, the lines are in the order of their steps."""
+
+    SERVICES = auto()  # changes to specs, routes and settings
+    DATA = auto()  # changes that accompany a publication, and cause one
+    ROUTES = auto()  # how routes move between services
+    RETRIES = auto()
+    STANDBY = auto()
+    BACKUPS = auto()
+
+
+type Lines = Mapping[Section, Sequence[str]]
+
+
+class Work(Flag):
+    """What a step has to do. The empty value means nothing; with any other, the deploy takes the application's lock."""
+
+    CHANGE = auto()  # the operator must confirm the plan
+    WAIT = auto()  # the deploy must wait for the services
+    OTHER = auto()
+
+    def only_if(self, condition: object) -> Work:
+        """Return this work if the condition is true, and otherwise none."""
+        return self if condition else Work(0)
+
+
+class PlannedStep:
+    """What a step contributes to a plan. `steps.step.Step` adds how it is applied."""
+
+    def lines(self, plan: ApplicationPlan) -> Lines:  # noqa: ARG002  for subclasses
+        """Return the lines that describe the step."""
+        return {}
+
+    def risks(self) -> tuple[DataRisk, ...]:
+        """Return the data risks that the operator must accept."""
+        return ()
+
+    def work(self, plan: ApplicationPlan) -> Work:  # noqa: ARG002  for subclasses
+        """Return what the step has to do. One that only checks, reports or completes another step has no work of its own."""
+        return Work(0)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApplicationPlan:
     """The changes that make one application match its services.yml.
 
     Attributes:
         facts: Those of the reachable hosts that are deployed by the time this plan is applied.
-        changes: Lines that describe how `after` differs from `before`.
-        backup_changes: Likewise for the backup policies.
+        absent_paths: The host paths that the deploy unmounts, and that none of those hosts has.
+        secrets: Including those that the deploy generates.
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
-        failed_releases: The services whose release command has failed, and runs again.
-        undone_releases: The services whose release command runs again, because a restore may have undone it.
-        ancestry: How the checkout relates to the deployed commit.
-        handover: The routes that move to another service.
-        absent_paths: The host paths that the deploy unmounts, and that no worker has.
-        standby: The changes to the application's standby volumes, or None if there are none.
+        steps: One of each kind in `steps/order.py`, in that order.
     """
 
     build: ApplicationBuild
     facts: Mapping[str, Facts]
-    databases: DatabaseChanges
+    absent_paths: frozenset[str] = frozenset()
+    secrets: Secrets
     before: ApplicationState
     after: ApplicationState
-    changes: tuple[str, ...] = ()
-    backup_changes: tuple[str, ...] = ()
     supply: Supply = field(default_factory=Supply)
     rollouts: Mapping[str, Rollout] = field(default_factory=dict)
-    failed_releases: tuple[str, ...] = ()
-    undone_releases: tuple[str, ...] = ()
-    ancestry: Ancestry = Ancestry.CURRENT
-    handover: Handover = field(default_factory=Handover)
-    absent_paths: frozenset[str] = frozenset()
-    standby: StandbyPlan | None = None
+    steps: tuple[PlannedStep, ...]
 
-    @property
-    def secrets(self) -> Secrets:
-        return self.databases.secrets
+    def step[S: PlannedStep](self, kind: type[S]) -> S:
+        """Return the step of this kind."""
+        return next(step for step in self.steps if isinstance(step, kind))
+
+    def with_steps(self, *planned: PlannedStep) -> ApplicationPlan:
+        """Return the plan with these steps in place of those of the same kind. Raises KeyError for an unlisted kind."""
+        steps = {type(step): step for step in self.steps}
+        for step in planned:
+            if type(step) not in steps:
+                raise KeyError(type(step))
+            steps[type(step)] = step
+        return replace(self, steps=tuple(steps.values()))
+
+    def lines(self, *sections: Section) -> tuple[str, ...]:
+        """Return the steps' lines, section by section."""
+        described = [step.lines(self) for step in self.steps]
+        return tuple(line for section in sections for lines in described for line in lines.get(section, ()))
 
     @property
     def services(self) -> ResolvedServices:
         return self.build.services
+
+    @property
+    def changes(self) -> tuple[str, ...]:
+        """The lines that describe what changes for the services."""
+        return self.lines(Section.SERVICES, Section.DATA)
+
+    @property
+    def backup_changes(self) -> tuple[str, ...]:
+        return self.lines(Section.BACKUPS)
+
+    @property
+    def risks(self) -> tuple[DataRisk, ...]:
+        return tuple(risk for step in self.steps for risk in step.risks())
 
     @property
     def publishes(self) -> bool:
@@ -204,18 +261,17 @@ class ApplicationPlan:
 
     @property
     def has_changes(self) -> bool:
-        return self.publishes or self.supply.has_work or self.standby is not None
+        return any(Work.CHANGE in step.work(self) for step in self.steps)
 
     @property
     def has_work(self) -> bool:
         """Whether a deploy changes something, retries a failure, or resumes a rollout."""
-        return self.has_changes or self.affects_services
+        return any(step.work(self) for step in self.steps)
 
     @property
     def affects_services(self) -> bool:
         """Whether a deploy has to wait for the services."""
-        retries_pulls = any(self.after.name in fact.failing_pulls for fact in self.facts.values())
-        return bool(self.changes or self.failed_releases or self.updated_services or self.standby or retries_pulls)
+        return any(Work.WAIT in step.work(self) for step in self.steps)
 
     @property
     def retries(self) -> dict[str, str]:
@@ -236,17 +292,6 @@ class ApplicationPlan:
         )
         resumed = (name for name, record in self.rollouts.items() if record.state is not RolloutState.MONITORING)
         return frozenset((*changed, *resumed))
-
-    @property
-    def releasing_services(self) -> frozenset[str]:
-        """The services whose release command this deploy may start."""
-        names = {*self.updated_services, *self.failed_releases, *self.undone_releases, *(s.name for s in self.new_services)}
-        return frozenset(name for name in names if self.after.specs[name].release)
-
-    def with_undone_releases(self, names: tuple[str, ...]) -> ApplicationPlan:
-        """Return the plan that also repeats the release commands of these services."""
-        lines = (f"~ {name} (its release command runs again, because of a restore or a promotion)" for name in names)
-        return replace(self, undone_releases=names, changes=(*self.changes, *lines))
 
     def with_members(self, names: Collection[str]) -> set[str]:
         """Return these services, and the members of the databases among them."""
@@ -291,14 +336,10 @@ class DeployPlan:
         return tuple(line for move in self.moves for line in move.lines())
 
     @property
-    def standby_plans(self) -> tuple[StandbyPlan, ...]:
-        """The standby plans of all applications, including `application`."""
-        return tuple(filter(None, (*self.standbys, self.application.standby if self.application else None)))
-
-    @property
     def standby_changes(self) -> tuple[str, ...]:
-        """The lines that describe `standby_plans`."""
-        return tuple(line for plan in self.standby_plans for line in plan.lines())
+        """The lines that describe the changes to the standby volumes of all applications."""
+        own = self.application.lines(Section.STANDBY) if self.application else ()
+        return (*(line for plan in self.standbys for line in plan.lines()), *own)
 
     @property
     def backup_changes(self) -> tuple[str, ...]:

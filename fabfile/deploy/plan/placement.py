@@ -3,26 +3,29 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
 
 from ...common.errors import InputError, ValidationError
-from ...config.model.application import with_application
 from ...config.model.service import Published, Service, Services
 from ...config.placement.capacity import Workload, added_shortages, check_reservations, describe_memory_owners, shortage_hint
 from ...config.placement.outages import Cause, describe_impacts, predict_outages, worsened_impacts
+from ...storage.volumes.standby.plan import StandbyPlan
 from .hosts import desired_hosts
-from .model import ApplicationPlan, DeployPlan
+from .model import DeployPlan
 
 
-def check_placement(plan: DeployPlan, after: Published, current: Workload | None) -> tuple[str, ...]:
+def check_placement(
+    plan: DeployPlan, after: Published, current: Workload | None, standbys: Iterable[StandbyPlan] = ()
+) -> tuple[str, ...]:
     """Return the lines of the plan's `placement` section.
 
     Args:
         after: The published state once the plan is applied.
         current: None if Consul is down. Nothing is refused then, because the deploy may be the fix.
+        standbys: The planned changes to the standby volumes of all applications.
 
     Raises:
         InputError: A change to services.yml does not fit, even with every host deployed and available.
@@ -37,7 +40,7 @@ def check_placement(plan: DeployPlan, after: Published, current: Workload | None
     retries = plan.application.retries if plan.application else {}
     notes: list[str] = []
     if current is not None and specs:
-        planned = _with_standbys(replace(current, hosts=hosts, specs=specs, routes=after.routes), plan)
+        planned = _with_standbys(replace(current, hosts=hosts, specs=specs, routes=after.routes), standbys)
         forecast = planned.forecast()
         if plan.application and (forecast.shortages or planned != planned.recovered()):
             _refuse_added_shortages(plan, plan.application.services, planned)
@@ -56,23 +59,12 @@ def check_placement(plan: DeployPlan, after: Published, current: Workload | None
     return tuple(f"! {note}" for note in notes)
 
 
-def _with_standbys(workload: Workload, plan: DeployPlan) -> Workload:
-    for each in plan.standby_plans:
+def _with_standbys(workload: Workload, plans: Iterable[StandbyPlan]) -> Workload:
+    for each in plans:
         record = replace(each.before, active=each.active, standby=each.standby, volumes=each.volumes)
         workload = replace(workload, standbys={**workload.standbys, each.app: record})
         workload = workload.with_volumes_on(each.active, each.volumes)
     return workload
-
-
-def fit_handover(plan: ApplicationPlan, after: Published, current: Workload | None) -> ApplicationPlan:
-    """Move the routes at once if the old and the new services do not fit together. Arguments are as above."""
-    if current is None or plan.handover.interim is None:
-        return plan
-    final = replace(current, hosts=after.hosts.hosts if after.hosts else {}, specs=after.services)
-    interim = replace(final, specs=with_application(after, plan.handover.interim).services)
-    if not added_shortages(final.forecast().shortages, interim.forecast().shortages):
-        return plan
-    return replace(plan, handover=plan.handover.without_overlap("the old and the new service do not fit together"))
 
 
 def _refuse_added_shortages(plan: DeployPlan, services: Services, planned: Workload) -> None:

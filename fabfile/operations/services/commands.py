@@ -28,7 +28,7 @@ from ...deploy.file_edits import revert_on_failure
 from ...deploy.operations import DeployRequest, run_deploy
 from ...deploy.plan.observe import probe_when_unlocked
 from ...deploy.previous_versions import plan_service_rollback, supply_rollback
-from ...deploy.recovery_time import upload_before_release
+from ...deploy.steps.recovery_time import upload_before_release
 from ...deploy.wait import wait_for_services
 from ...health.postgres.status import database_problems, replicated_databases, services_json
 from ...health.queries import (

@@ -12,11 +12,11 @@ import pytest
 from fabfile.common.errors import InputError, LockLostError, OutdatedPlanError
 from fabfile.config.model.application import ApplicationState, desired_application
 from fabfile.config.model.service import Published, Services, desired_routes
-from fabfile.deploy.application_flow import _record_commit
 from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.plan.model import ApplicationPlan
 from fabfile.deploy.plan.observe import read_under_lock
 from fabfile.deploy.publish import ApplicationChange, fetch_application, publish_application, with_served_routes
+from fabfile.deploy.steps.publication import RecordCommit
 from fabfile.session.consul_client.application_lock import application_lock, destroy_session
 from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.published_backups import publish_repositories
@@ -167,8 +167,11 @@ def test_recorded_commit_does_not_count_as_another_command(operator: Operator) -
     before = operator.read("shop")
     assert before.record
     after = replace(before, record=replace(before.record, commit=Commit(id="a" * 12)))
-    plan = ApplicationPlan(build=ApplicationBuild(site("shop")), facts={}, databases=Mock(), before=before, after=after)
-    plan = _record_commit(operator.servers, plan)
+    plan = ApplicationPlan(
+        build=ApplicationBuild(site("shop")), facts={}, secrets=Mock(), before=before, after=after, steps=()
+    )
+    run = Mock(servers=operator.servers, plan=plan)
+    RecordCommit().apply(run)
     # The delivery has built a lost image again, so the same deploy publishes after all.
-    operator.apply(replace(operator.plan(site("shop", version=2)), before=plan.before))
+    operator.apply(replace(operator.plan(site("shop", version=2)), before=run.plan.before))
     assert operator.read("shop").specs["shop_web"].image == "web:2"

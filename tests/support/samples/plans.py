@@ -18,9 +18,10 @@ from fabfile.config.services.parser import parse_services
 from fabfile.deploy.delivery.application_build import ApplicationBuild
 from fabfile.deploy.delivery.model import SourceUpload
 from fabfile.deploy.delivery.planner import plan_delivery
-from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
+from fabfile.deploy.prepare_application import plan_application
+from fabfile.deploy.steps.publication import Publish
 from fabfile.session.facts.model import Facts
 from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.postgres.plan import DatabaseChanges
@@ -37,8 +38,10 @@ def cluster_plan(facts: Mapping[str, Facts], host_plans: Mapping[str, HostPlan],
     return replace(ClusterPlan(CLUSTER, facts, ADDRESSES, host_plans, SECRETS), **fields)
 
 
-def application_plan(services: Services, secrets: Secrets = SECRETS, **fields: Any) -> ApplicationPlan:
-    """Return the plan of an application's first deploy. `fields` are set on the result."""
+def application_plan(
+    services: Services, secrets: Secrets = SECRETS, changes: tuple[str, ...] | None = None, **fields: Any
+) -> ApplicationPlan:
+    """Return the plan of an application's first deploy. `changes` replaces its lines, and `fields` are set on it."""
     plan = plan_application(
         CLUSTER,
         ApplicationBuild(as_resolved(services)),
@@ -47,6 +50,8 @@ def application_plan(services: Services, secrets: Secrets = SECRETS, **fields: A
         record=ApplicationRecord(),
         supply=Supply(),
     )
+    if changes is not None:
+        plan = plan.with_steps(replace(plan.step(Publish), changes=changes))
     return replace(plan, **fields)
 
 

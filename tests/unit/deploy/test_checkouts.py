@@ -13,8 +13,9 @@ from fabfile.config.model.application import with_application
 from fabfile.config.model.service import Published
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
 from fabfile.deploy.delivery.application_build import ApplicationBuild
-from fabfile.deploy.plan.application import check_conflicts, plan_application
+from fabfile.deploy.plan.application import check_conflicts
 from fabfile.deploy.plan.model import Supply
+from fabfile.deploy.prepare_application import plan_application
 from fabfile.session.state.inventory import check_hosts_listed
 from fabfile.session.workspace.services_file import parse_services_text
 from nexus_agents.protocol.application_record import ApplicationRecord
@@ -38,9 +39,8 @@ class Deploys:
         plan = plan_application(
             CLUSTER, ApplicationBuild(services), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
         )
-        plan = replace(plan, ancestry=ancestry)
-        risks = application_checkout_risks(CLUSTER, plan, published)
-        if not risks and (stored := plan.after.record if plan.publishes else record_without_changes(plan)):
+        risks = application_checkout_risks(CLUSTER, plan, ancestry, published)
+        if not risks and (stored := plan.after.record if plan.publishes else record_without_changes(plan, ancestry)):
             self.published = replace(
                 with_application(published, plan.after), records={**published.records, services.app: stored}
             )

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from fabfile.config.model.versions import build_rollback_spec, is_rolled_back, version_digest
-from fabfile.deploy.postgres import with_new_secrets
+from fabfile.deploy.steps.databases import with_new_secrets
 from nexus_agents.orchestrator.dependencies import Dependencies
 from nexus_agents.orchestrator.release_commands import IndexedRelease, is_ready
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState

@@ -14,8 +14,12 @@ from invoke.exceptions import Exit
 
 from fabfile.common.errors import HostError
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy import application_flow, release_commands
+from fabfile.deploy import release_commands
 from fabfile.deploy import wait as deploy_wait
+from fabfile.deploy.steps import waiting
+from fabfile.deploy.steps.databases import PrepareDatabases
+from fabfile.deploy.steps.release_commands import RetryFailures
+from fabfile.deploy.steps.step import Run
 from fabfile.deploy.wait import wait_for_services
 from fabfile.health import wait as health_wait
 from fabfile.health.model import ClusterHealth, ConsulStatus
@@ -255,8 +259,8 @@ def test_only_the_same_release_command_is_reported_as_retried(
         parse_services(f"services: {{web: {{command: {command}, release: b}}}}", Path("services.yml"))
         for command in ("a", "a" if same_version else "new")
     )
-    plan = application_plan(services, before=application_plan(deployed).after, failed_releases=("web",))
-    application_flow._retry_failures([], plan, Mock())
+    plan = application_plan(services, before=application_plan(deployed).after)
+    RetryFailures(("web",)).apply(Mock(plan=plan))
     assert ("retrying" in capsys.readouterr().err) is same_version
 
 
@@ -364,8 +368,10 @@ def test_pruning_during_the_watch_neither_ends_the_wait_nor_delays_a_new_passwor
     def wait_until_long_after_the_watch(*_: object, during_watch: Mock, **_options: object) -> None:
         during_watch(ServicesHealth(), 0.0)
 
-    monkeypatch.setattr(application_flow, "wait_for_services", wait_until_long_after_the_watch)
-    plan, prune = MagicMock(), Mock(side_effect=HostError("m1", "no leader"))
-    plan.databases.password_changes = password_changes
-    readings = application_flow._wait(Mock(cluster=replace(SIX_HOSTS, state=tmp_path)), plan, (), prune)
-    assert (prune.called, readings.read_at) == (not password_changes, 0.0)
+    monkeypatch.setattr(waiting, "wait_for_services", wait_until_long_after_the_watch)
+    monkeypatch.setattr(waiting, "prune", prune := Mock(side_effect=HostError("m1", "no leader")))
+    fleet = Mock(cluster=replace(SIX_HOSTS, state=tmp_path))
+    run = Run(fleet=fleet, deploy=Mock(), plan=MagicMock(), progress=Mock(), prunes_early=True)
+    PrepareDatabases(password_changes=password_changes).apply(run)
+    waiting.AwaitServices().apply(run)
+    assert (prune.called, run.readings.read_at) == (not password_changes, 0.0)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.ancestry import Ancestry
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import build_rollback_spec
@@ -21,8 +22,8 @@ from fabfile.deploy.delivery.plan import DeliveryPlan
 from fabfile.deploy.delivery.planner import plan_delivery
 from fabfile.deploy.delivery.registry_images import Lookup
 from fabfile.deploy.delivery.variants import name_version, published_variants
-from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
+from fabfile.deploy.prepare_application import plan_application
 from fabfile.session.ssh.fleet import Fleet
 from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.codec import decode, encode
@@ -82,7 +83,8 @@ class Project:
         planned = plan_application(
             cluster, build, no_databases(self.published, SECRETS), facts=facts, record=ApplicationRecord(), supply=Supply()
         )
-        record = planned.after.record if planned.publishes else record_without_changes(planned) or planned.before.record
+        unchanged = record_without_changes(planned, Ancestry.CURRENT) or planned.before.record
+        record = planned.after.record if planned.publishes else unchanged
         self.published = Published(
             services=specs, versions=versions, records={app: decode(ApplicationRecord, encode(record or {}))}
         )

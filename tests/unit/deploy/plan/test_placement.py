@@ -18,8 +18,9 @@ from fabfile.deploy.plan import placement
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.hosts import desired_hosts, diff_hosts, with_published_roles
 from fabfile.deploy.plan.model import DeployPlan
-from fabfile.deploy.plan.placement import check_placement, fit_handover
+from fabfile.deploy.plan.placement import check_placement
 from fabfile.deploy.plan.planner import published_after
+from fabfile.deploy.steps.handover import StartHandover, fit_handover
 from fabfile.deploy.views import plan_json, plan_lines, summary_lines
 from fabfile.session.facts.manifest import Manifest
 from nexus_agents.protocol.capacity import allocatable_mb
@@ -213,9 +214,9 @@ def test_renamed_service_overlaps_only_if_both_fit(memory: str, overlaps: bool) 
         parse_services("\n    ".join(("services:\n  site:", "image: web:1", *keys)), Path("services.yml"))
     )
     assert old.application
-    new = replace(new, handover=plan_handover(old.application.after, new.after))
+    new = new.with_steps(StartHandover(plan_handover(old.application.after, new.after)))
     fitted = fit_handover(new, with_application(published, new.after), workload)
-    assert (fitted.handover.interim is not None) == overlaps
+    assert (fitted.step(StartHandover).handover.interim is not None) == overlaps
     assert any("is down until site" in line for line in summary_lines(deploy_plan(None, fitted))) != overlaps
 
 

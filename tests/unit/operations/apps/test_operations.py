@@ -13,8 +13,8 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Published, Services
 from fabfile.deploy.container_data import replaced_specs
 from fabfile.deploy.delivery.application_build import ApplicationBuild
-from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
+from fabfile.deploy.prepare_application import plan_application
 from fabfile.operations.apps import operations
 from fabfile.session.workspace.vault.service_secrets import set_secret
 from fabfile.storage.volumes.model import VolumeDirectory, VolumeSurvey

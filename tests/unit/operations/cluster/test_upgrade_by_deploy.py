@@ -18,6 +18,8 @@ from fabfile.deploy import operations as deploy_operations
 from fabfile.deploy.plan import observe
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import Observation
+from fabfile.deploy.steps import delivery, release_commands, waiting
+from fabfile.deploy.steps.publication import Publish
 from fabfile.deploy.views import plan_lines
 from fabfile.session.workspace.state import StateDirectory
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -52,7 +54,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "fetch_workload": lambda *_: None,
         **dict.fromkeys(("cluster_lock", "application_lock", "hosts_to_lock", "resolve_cluster", "push_state"), MagicMock()),
         **dict.fromkeys(("fetch_acl_drift", "refuse_orphans_and_duplicates", "refuse_unlisted_members"), Mock()),
-        **dict.fromkeys(("refuse_unlisted_primary", "_require_current", "_publish", "_prune"), Mock()),
+        **dict.fromkeys(("refuse_unlisted_primary", "_publish", "prune"), Mock()),
         "describe_recovery": lambda _: "",
         "_prepare_application": fake.prepare_application,
         "retry_rollouts": fake.retry,
@@ -60,7 +62,8 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "check_application_works": lambda *_, **__: [],
     }
     fakes["Fleet"].return_value.__enter__.return_value.cluster = cluster
-    for module in (deploy_commands, deploy_operations, cluster_flow, application_flow, observe):
+    steps = (delivery, release_commands, waiting)
+    for module in (deploy_commands, deploy_operations, cluster_flow, application_flow, observe, *steps):
         for name in fakes.keys() & vars(module).keys():
             monkeypatch.setattr(module, name, fakes[name])
     return fake
@@ -102,7 +105,7 @@ def plan_unchanged_services(**fields: Any) -> Any:
 
 @pytest.mark.parametrize("code", [0, 1])
 def test_service_deploy_reports_success_only_after_the_wait(fake_cluster: Mock, run_cli: RunCli, code: int) -> None:
-    fake_cluster.prepare_application.return_value = replace(plan_unchanged_services(), changes=("~ web",))
+    fake_cluster.prepare_application.return_value = plan_unchanged_services().with_steps(Publish(("~ web",)))
     fake_cluster.wait.side_effect = Exit(code=code) if code else None
     result, _, stderr = run_cli("service.deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)

@@ -12,9 +12,10 @@ from fabfile.config.model.application import application_in, with_application
 from fabfile.config.model.service import Published
 from fabfile.config.placement.capacity import Workload
 from fabfile.deploy.delivery.application_build import ApplicationBuild
-from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import ApplicationPlan, Supply
+from fabfile.deploy.prepare_application import plan_application
 from fabfile.deploy.publish import ApplicationChange, plan_writes
+from fabfile.deploy.steps.handover import StartHandover
 from fabfile.deploy.views import plan_json, plan_lines
 from fabfile.health.endpoints import endpoint_lines
 from fabfile.operations.cluster.restore_plan import merge_keys
@@ -70,7 +71,7 @@ def test_plan_without_changes_shows_the_overrides() -> None:
 @pytest.mark.parametrize("services", [{"web": WEB | {"domain": "b.test", "maintenance": False}}, {"renamed": WEB}])
 def test_page_follows_its_service_and_its_url(services: dict[str, Any]) -> None:
     planned = plan(**services)
-    for state in (planned.after, planned.handover.interim or planned.after):
+    for state in (planned.after, planned.step(StartHandover).handover.interim or planned.after):
         assert [route.maintenance for route in state.routes] == ["<p>"]
 
 

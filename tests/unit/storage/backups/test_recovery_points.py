@@ -10,7 +10,7 @@ import pytest
 from fabfile.common.errors import RefusedError
 from fabfile.common.formatting import format_exact_time
 from fabfile.common.refusals import Refusal
-from fabfile.deploy.recovery_time import describe_time_before
+from fabfile.deploy.steps.recovery_time import describe_time_before
 from fabfile.storage.backups.model import Backup, BackupListing, RecoveryPoint, Source, Unreadable
 from fabfile.storage.backups.recovery_points import describe_gaps, list_periods
 from fabfile.storage.backups.rename import plan_backup_copies

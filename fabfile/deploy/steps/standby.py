@@ -3,35 +3,84 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
+from typing import override
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.standby import StandbyRecord
 
-from ..common.errors import RefusedError
-from ..common.formatting import Reporter
-from ..config.model.application import with_application
-from ..config.model.backups import describe_backup_stops
-from ..config.model.service import Published
-from ..config.placement.capacity import Workload
-from ..session.console.output import print_message, print_warnings
-from ..session.consul_client.kv import KvStore
-from ..session.facts.managers import reachable_managers, running_managers
-from ..session.network.packages import require_available
-from ..session.ssh.fleet import Fleet
-from ..session.ssh.remote import Remote
-from ..storage.volumes.model import VolumeSurvey, parse_placement
-from ..storage.volumes.standby.hosts import PACKAGE, Requirement, fetch_images
-from ..storage.volumes.standby.operations import StandbyVolumes, apply_plan
-from ..storage.volumes.standby.plan import DEPLOY_HOLD, StandbyPlan, StandbyState, plan_standby
-from ..storage.volumes.transfer import check_matching_uids
-from .plan.model import DeployPlan
-from .plan.observe import fetch_workload
-from .plan.planner import published_after
-from .progress_views import ConsoleProgress
-from .supply import install_packages
+from ...common.errors import RefusedError
+from ...common.formatting import Reporter
+from ...config.model.application import with_application
+from ...config.model.backups import describe_backup_stops
+from ...config.model.service import Published
+from ...config.placement.capacity import Workload
+from ...session.console.output import print_message, print_warnings
+from ...session.consul_client.kv import KvStore
+from ...session.facts.managers import reachable_managers, running_managers
+from ...session.network.packages import require_available
+from ...session.ssh.fleet import Fleet
+from ...session.ssh.remote import Remote
+from ...storage.volumes.model import VolumeSurvey, parse_placement
+from ...storage.volumes.risks import DataRisk
+from ...storage.volumes.standby.hosts import PACKAGE, Requirement, fetch_images
+from ...storage.volumes.standby.operations import StandbyVolumes, apply_plan
+from ...storage.volumes.standby.plan import DEPLOY_HOLD, StandbyPlan, StandbyState, plan_standby
+from ...storage.volumes.transfer import check_matching_uids
+from ..plan.model import ApplicationPlan, DeployPlan, Lines, Section, Work
+from ..plan.observe import fetch_workload
+from ..plan.planner import published_after
+from ..progress_views import ConsoleProgress
+from ..supply import install_packages
+from .step import Run, Step
+
+
+@dataclass(frozen=True)
+class ChangeStandby(Step):
+    """Create, change or remove the standby of the application's volumes.
+
+    Attributes:
+        standby: None if nothing changes.
+    """
+
+    standby: StandbyPlan | None = None
+
+    @override
+    def lines(self, plan: ApplicationPlan) -> Lines:
+        return {Section.STANDBY: tuple(self.standby.lines())} if self.standby else {}
+
+    @override
+    def risks(self) -> tuple[DataRisk, ...]:
+        return self.standby.risks if self.standby else ()
+
+    @override
+    def work(self, plan: ApplicationPlan) -> Work:
+        return (Work.CHANGE | Work.WAIT).only_if(self.standby)
+
+    @override
+    def apply(self, run: Run) -> None:
+        if self.standby:
+            apply_standby(run.fleet, run.servers, self.standby, run.plan.before.specs.values(), run.progress)
+
+
+class AwaitStandby(Step):
+    """Wait until a changed standby has a current copy."""
+
+    @override
+    def apply(self, run: Run) -> None:
+        _wait_for_standby(run.fleet, run.servers, run.plan.step(ChangeStandby).standby)
+
+
+def own_standby(plan: DeployPlan) -> StandbyPlan | None:
+    """Return the changes to the standby volumes of the plan's application, or None if there are none."""
+    return plan.application.step(ChangeStandby).standby if plan.application else None
+
+
+def standby_plans(plan: DeployPlan) -> tuple[StandbyPlan, ...]:
+    """Return the standby plans of all applications, including the plan's own."""
+    return tuple(filter(None, (*plan.standbys, own_standby(plan))))
 
 
 def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
@@ -64,7 +113,7 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
         state = _fetch_state(fleet, plan, workload, app, records.get(app, StandbyRecord()), wanted)
         plans.append(plan_standby(state, wanted, mounted - wanted).with_settings(application.services))
         print_warnings(describe_backup_stops(application.services, plans[-1].exported))
-        application = replace(application, standby=plans[-1] if plans[-1].has_changes else None)
+        application = application.with_steps(ChangeStandby(plans[-1] if plans[-1].has_changes else None))
     survey = VolumeSurvey(specs=tuple(workload.specs.values()))
     for each in plans:
         print_warnings(each.warnings)
@@ -136,10 +185,10 @@ def apply_other_standbys(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgre
     for each in plan.standbys:
         with progress.running():
             apply_standby(fleet, servers, each, (), progress)
-        wait_for_standby(fleet, servers, each)
+        _wait_for_standby(fleet, servers, each)
 
 
-def wait_for_standby(fleet: Fleet, servers: Sequence[Remote], plan: StandbyPlan | None) -> None:
+def _wait_for_standby(fleet: Fleet, servers: Sequence[Remote], plan: StandbyPlan | None) -> None:
     """Wait until the standby host of an applied plan has a current copy. A failure is only a warning."""
     if plan and plan.volumes:
         _open(fleet, servers, plan, (), print_message).warn_unless_current()

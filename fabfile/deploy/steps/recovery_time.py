@@ -9,27 +9,53 @@ import math
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
+from typing import override
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.timing import format_duration
 
-from ..common.concurrency import collect_within
-from ..common.errors import NexusError
-from ..common.formatting import Reporter, format_exact_time
-from ..config.model.application import ApplicationState
-from ..health.queries import manager_remotes
-from ..session.console.output import print_message
-from ..session.consul_client.kv import KvStore
-from ..session.ssh.fleet import Fleet
-from ..session.ssh.remote import Remote
-from ..storage.backups.model import Archives, Unreadable
-from ..storage.backups.recovery_points import last_restore_between, nearest_times
-from ..storage.backups.repositories import load_keyring, read_archives, upload_wal
-from ..storage.volumes.releases import dependent_services
-from .plan.model import ApplicationPlan
+from ...common.concurrency import collect_within
+from ...common.errors import NexusError
+from ...common.formatting import Reporter, format_exact_time
+from ...config.model.application import ApplicationState
+from ...health.queries import manager_remotes
+from ...session.console.output import print_message
+from ...session.consul_client.kv import KvStore
+from ...session.ssh.fleet import Fleet
+from ...session.ssh.remote import Remote
+from ...storage.backups.model import Archives, Unreadable
+from ...storage.backups.recovery_points import last_restore_between, nearest_times
+from ...storage.backups.repositories import load_keyring, read_archives, upload_wal
+from ...storage.volumes.releases import dependent_services
+from ..plan.model import ApplicationPlan, Work
+from .release_commands import RepeatReleaseCommands, RetryFailures, releasing_services
+from .step import Run, Step
 
 UPLOAD_TIMEOUT = 30.0  # seconds; a destination that is down must not block a deploy
 _GUIDE = "docs/guides/point-in-time.md"
+
+
+class UploadWal(Step):
+    """Bring the continuous backups up to date before a release command starts, even if it is only retried."""
+
+    @override
+    def work(self, plan: ApplicationPlan) -> Work:
+        is_continuous = any(policy.continuous for policy in plan.before.policies.values())
+        return Work.OTHER.only_if(is_continuous and releasing_services(plan))
+
+    @override
+    def apply(self, run: Run) -> None:
+        notice = partial(run.progress.notice, "services")
+        upload_before_release(run.fleet, run.servers, run.plan.before, releasing_services(run.plan), notice)
+
+
+class PrintRestoreTime(Step):
+    """Print the time to which the databases can be restored."""
+
+    @override
+    def apply(self, run: Run) -> None:
+        print_time_before_release(run.fleet, run.plan)
 
 
 def upload_before_release(
@@ -61,24 +87,24 @@ def upload_before_release(
 def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
     """After a failed deploy, print the last time before its release commands to which each database can be restored."""
     volumes = [volume for volume, policy in plan.after.policies.items() if policy.continuous]
-    if not (volumes and plan.releasing_services):
+    if not (volumes and (releasing := releasing_services(plan))):
         return
     # A command can also reach a database without declaring it, for example through a secret.
-    volumes = [v for v in volumes if dependent_services(v, plan.after.specs.values()) & plan.releasing_services] or volumes
+    volumes = [v for v in volumes if dependent_services(v, plan.after.specs.values()) & releasing] or volumes
     servers = manager_remotes(fleet)
     with suppress(NexusError):  # the deploy's own error matters more
         store = KvStore(servers)
-        records = ((store.read(keys.RELEASES.of(n)), plan.after.specs[n]) for n in plan.releasing_services)
+        records = ((store.read(keys.RELEASES.of(n)), plan.after.specs[n]) for n in releasing)
         if not (times := [r.at for r, spec in records if r and r.at and r.revision == spec.revision]):
             return
         print_message(f"note: the release command may have changed {', '.join(volumes)}, and nothing has undone that")
-        if plan.failed_releases or (plan.retries and not plan.undone_releases):
+        if plan.step(RetryFailures).release_commands or (plan.retries and not plan.step(RepeatReleaseCommands).services):
             print_message("note: this was a retry; the first attempt has printed an earlier time")
         before = int(min(times)) - 1  # a margin, because the database's host has a different clock
         for volume in volumes:
             archives, unreadable = _read_archives(fleet, plan, volume)
             if nearest_times(archives, before)[0] != before and not unreadable:  # the command started after the last upload
-                upload_before_release(fleet, servers, plan.after, plan.releasing_services, print_message)
+                upload_before_release(fleet, servers, plan.after, releasing, print_message)
                 archives, unreadable = _read_archives(fleet, plan, volume)
             for line in describe_time_before(volume, archives, unreadable, before):
                 print_message(line)

@@ -1,0 +1,1 @@
+"""The steps of the application flow. `order.py` lists them, and `step.py` has their interface."""
