@@ -35,10 +35,7 @@ from .delivery.planner import plan_delivery
 from .host_paths import check_host_paths
 from .plan.application import application_warnings, check_application
 from .plan.model import ApplicationPlan, Supply
-from .release_commands import (
-    fetch_undone_releases,
-    find_failed_releases,
-)
+from .release_commands import fetch_undone_releases, find_failed_releases
 from .steps.databases import PrepareDatabases
 from .steps.handover import StartHandover
 from .steps.order import EMPTY_STEPS

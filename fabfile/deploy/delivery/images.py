@@ -26,7 +26,8 @@ from ...common.formatting import Reporter, format_bytes, sanitize_line, shorten
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...config.model.image import LocalImage, WorkerBuild, docker_arch
-from ...config.model.service import Published, Services
+from ...config.model.resolved import ResolvedServices
+from ...config.model.service import Published
 from ...session.artifacts import docker
 from ...session.artifacts.build_context import read_context
 from ...session.artifacts.image_export import export_image
@@ -248,7 +249,7 @@ def retry_pulls(fleet: Fleet, hosts: Iterable[str]) -> None:
 
 
 def extract_assets(
-    fleet: Fleet, services: Services, hosts: Collection[Host], published: Published, progress: ProgressListener
+    fleet: Fleet, services: ResolvedServices, hosts: Collection[Host], published: Published, progress: ProgressListener
 ) -> None:
     """Extract the assets of new versions on all eligible workers before those versions are published.
 

@@ -25,7 +25,7 @@ from ...deploy.outcome import check_application_works, is_failure
 from ...deploy.plan.model import ApplicationPlan, DeployPlan
 from ...deploy.plan.observe import observe_cluster
 from ...deploy.rollout.existing_backups import hold_empty_directories
-from ...deploy.standby import apply_standby, with_standbys
+from ...deploy.steps.standby import apply_standby, own_standby, with_standbys
 from ...deploy.wait import wait_for_services
 from ...health.queries import manager_remotes
 from ...session.console.output import confirm, print_message, print_table, print_warnings
@@ -216,10 +216,10 @@ def _create_standby(fleet: Fleet, request: DeployRequest, plan: ApplicationPlan)
         return
     try:
         observed = observe_cluster(fleet, (), print_message)
-        application = with_standbys(fleet, DeployPlan(fleet.cluster, observed, application=plan)).application
-        if application and application.standby and not application.standby.risks:
+        standby = own_standby(with_standbys(fleet, DeployPlan(fleet.cluster, observed, application=plan)))
+        if standby and not standby.risks:
             with request.progress.running():
-                apply_standby(fleet, manager_remotes(fleet), application.standby, (), request.progress)
+                apply_standby(fleet, manager_remotes(fleet), standby, (), request.progress)
     except NexusError as error:
         print_message(f"warning: the volumes have no standby yet: {error.first_line}; run inv deploy")
 
