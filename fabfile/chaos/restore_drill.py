@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from nexus_agents.protocol import backups, keys
+from nexus_agents.protocol import backups, calls, keys
 from nexus_agents.protocol.backups import DrillResult, FailureReason
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.restores import DrillRequest
@@ -130,7 +130,7 @@ def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
         own_host=plan.request.own_host,
     )
     try:
-        reported = run_on_host(context.fleet[plan.host], "drill", plan.volume, plan.request, DrillResult, context.report)
+        reported = run_on_host(context.fleet[plan.host], calls.DRILL_RESTORE, plan.volume, plan.request, context.report)
     except HostError as error:
         return replace(result, failure=backups.Failure(reason=FailureReason.INTERRUPTED, detail=error.reason))
     # The worker decides nothing else.

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from functools import cache
+from importlib.util import resolve_name
 
 from .resources import AGENT_SOURCES_DIR, SCRIPTS_DIR
 
@@ -21,7 +22,7 @@ DIRECTORIES = (SCRIPTS_DIR, SCRIPTS_DIR / "host", SCRIPTS_DIR / "manager", SCRIP
 # For `sh -c`, if data follows the script on stdin. The first argument is the script's length, which `head -c` reads exactly.
 RUN_SCRIPT_FROM_STDIN = 'script=$(head -c "$1"); shift; eval "$script"'
 _PLACEHOLDER = re.compile(r"^@(\w+)\.(py|sh)@\n", re.M)
-_AGENT_IMPORT = re.compile(r"^from nexus_agents\.([\w.]+) import ", re.M)
+_AGENT_IMPORT = re.compile(r"^from (nexus_agents\.|\.\.?)([\w.]+) import ", re.M)
 # Python code that loads a list of (module name, source) pairs without touching the disk.
 _LOAD_MODULES = """import sys, types
 for name, text in {}:
@@ -29,6 +30,14 @@ for name, text in {}:
     module.__package__ = name.rpartition(".")[0]
     exec(compile(text, name, "exec"), vars(module))
 """
+_CALL_WITH_ARGV = "sys.exit(module.{}(sys.argv[1:]))\n"
+_CALL_WITH_JSON = """import json
+result = module.{}(**json.loads(sys.stdin.buffer.readline()))
+if result is not None:
+    print(json.dumps(result))
+"""
+# For `python3 -c`: runs a bundle from stdin. A buffer of one byte leaves all that follows the bundle to its program.
+PYTHON_BOOTSTRAP = "import io;i=io.BufferedReader(io.FileIO(0,closefd=False),1);exec(i.read(int(i.readline()or 0)))"
 
 
 @cache
@@ -50,44 +59,33 @@ def _source(name: str) -> str:
 
 def _included_text(match: re.Match[str]) -> str:
     name, suffix = match.groups()
-    return load_python_script(name) if suffix == "py" else (LIBRARY / f"{name}.sh").read_text()
+    return ((PROGRAMS if suffix == "py" else LIBRARY) / f"{name}.{suffix}").read_text()
 
 
 @cache
-def load_python_script(name: str) -> str:
-    """Return a program from `python/` as one self-contained text for a host's python3.
+def bundle_python_script(name: str, function: str = "main", *, takes_json: bool = False) -> bytes:
+    """Return the input that makes `PYTHON_BOOTSTRAP` run a function of a program, without writing to the host's disk.
 
-    The host may have no agents or another version of them, so the source of each `nexus_agents` module that the program
-    imports is embedded before its import. Such a module may itself import only the standard library.
-    """
-    return _AGENT_IMPORT.sub(_with_embedded_module, _program_source(name))
-
-
-def _with_embedded_module(match: re.Match[str]) -> str:
-    module = match[1]
-    return _LOAD_MODULES.format(ascii([(f"nexus_agents.{module}", _agent_source(module))])) + match[0]
-
-
-def _program_source(name: str) -> str:
-    return (PROGRAMS / f"{name}.py").read_text()
-
-
-def _agent_source(module: str) -> str:
-    return AGENT_SOURCES_DIR.joinpath(*module.split(".")).with_suffix(".py").read_text()
-
-
-# Passed to a host's python3: runs the program in the first line of stdin, and leaves the rest of stdin to that program.
-PYTHON_BOOTSTRAP = 'exec(eval(open(0,"rb",0,closefd=False).readline()or"str()"))'
-
-
-@cache
-def bundle_python_script(name: str, *modules: str) -> bytes:
-    """Return the line that makes `PYTHON_BOOTSTRAP` run the `main` function of a program from `python/`.
+    The host may have no agents or another version of them, so the bundle includes the `nexus_agents` modules that the
+    program imports, directly or not. Each import must have the form `from MODULE import NAME`.
 
     Args:
-        name: The name of the program, or the dotted name of a `nexus_agents` module.
-        *modules: The `nexus_agents` modules that it needs, such as `common.runtime`. List each after its own imports.
+        name: The name of a program in `python/`, or the dotted name of a `nexus_agents` module.
+        function: It takes the command's arguments and returns the exit code.
+        takes_json: The function takes the JSON object in the next line of stdin as keyword arguments instead. Its result
+            is printed as JSON, unless it is None.
     """
-    program = (f"nexus_agents.{name}", _agent_source(name)) if "." in name else (name, _program_source(name))
-    sources = [*((f"nexus_agents.{module}", _agent_source(module)) for module in modules), program]
-    return (ascii(_LOAD_MODULES.format(sources) + "sys.exit(module.main(sys.argv[1:]))\n") + "\n").encode()
+    modules = _with_imports(f"nexus_agents.{name}" if "." in name else name)
+    ending = _CALL_WITH_JSON if takes_json else _CALL_WITH_ARGV
+    program = _LOAD_MODULES.format(ascii(list(modules.items()))) + ending.format(function)
+    return f"{len(program)}\n{program}".encode()
+
+
+def _with_imports(module: str) -> dict[str, str]:
+    """Return the sources of a module and of the `nexus_agents` modules that it needs, each after its own imports."""
+    package, _, name = module.rpartition(".")
+    directory = AGENT_SOURCES_DIR.joinpath(*package.split(".")[1:]) if package else PROGRAMS
+    source, needed = (directory / f"{name}.py").read_text(), dict[str, str]()
+    for start, rest in _AGENT_IMPORT.findall(source):
+        needed |= _with_imports(resolve_name(start + rest, package))
+    return needed | {module: source}

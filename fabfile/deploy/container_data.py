@@ -2,39 +2,27 @@
 
 from __future__ import annotations
 
-import json
 import posixpath
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import calls, naming
+from nexus_agents.protocol.call_messages import ContainerData, ContainerScan
 from nexus_agents.protocol.capacity import HOST_LABEL, named_hosts
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..common.errors import HostError, parsing_host_data
+from ..common.errors import HostError
 from ..common.formatting import join_truncated, sanitize_line
-from ..common.scripts import load_python_script
 from ..config.placement.capacity import Workload
 from ..session.console.activity import Activity
 from ..session.facts.model import Facts
-from ..session.ssh.errors import checked
 from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.host_call import call
 from ..session.ssh.remote import Remote
 from ..storage.volumes.risks import DataRisk, RiskKind
 from .plan.model import ApplicationPlan
 
 _MAX_NAMES = 3
-_SCAN_TIMEOUT = 660.0  # seconds for one container; the program on the host gives up earlier
 _MAX_PATH_LENGTH = 200
-
-
-@dataclass(frozen=True, slots=True)
-class ContainerData:
-    """The printable paths of the data that a container has outside its volumes. The lists may be truncated."""
-
-    databases: tuple[str, ...] = ()
-    uploads: tuple[str, ...] = ()
-    errors: tuple[str, ...] = ()  # why it could not be scanned
 
 
 Findings = Mapping[str, Mapping[str, ContainerData]]  # by worker and container
@@ -169,14 +157,17 @@ def _no_volume_risk(service: str, places: Mapping[str, ContainerData]) -> DataRi
 
 
 def _find_data(remote: Remote, containers: Mapping[str, list[str]]) -> dict[str, ContainerData]:
-    """Return the data by container. `containers` has the directories to skip in each. Raises HostError."""
-    script = f"{load_python_script('find_databases')}\nmain({containers!r})\n"
-    result = checked(remote.host, remote.run(["python3", "-I", "-"], [script.encode()], _SCAN_TIMEOUT, repeat=True))
-    with parsing_host_data(remote.host.name, "the list of databases"):
-        return {
-            _printable(name): ContainerData(**{kind: tuple(map(_printable, paths)) for kind, paths in data.items()})
-            for name, data in json.loads(result.stdout).items()
-        }
+    """Return the printable data by container. `containers` has the directories to skip in each. Raises HostError."""
+    return {
+        _printable(name): ContainerData(
+            _all_printable(data.databases), _all_printable(data.uploads), _all_printable(data.errors)
+        )
+        for name, data in call(remote, calls.FIND_DATABASES, ContainerScan(containers)).items()
+    }
+
+
+def _all_printable(texts: Iterable[str]) -> tuple[str, ...]:
+    return tuple(map(_printable, texts))
 
 
 def _printable(name: str) -> str:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import InstanceRevision
+
 from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..session.console.output import print_message
-from ..session.facts.paths import AGENT_ZIPAPP
 from ..session.ssh.fleet import Fleet
+from ..session.ssh.host_call import CallFailedError, call
 
 _MAX_LOG_LINES, _MAX_LOG_WIDTH = 30, 300  # the worker selects fewer, but its output is not trusted
 
@@ -27,13 +30,13 @@ def print_longest_log(fleet: Fleet, instances: Iterable[tuple[str, str]], revisi
 
 def _log_lines(fleet: Fleet, host: str, instance: str, revision: str) -> Iterator[str]:
     try:
-        result = fleet.remotes[host].run(
-            ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "failure-log", instance, revision], repeat=True
-        )
+        log = call(fleet.remotes[host], calls.FAILURE_LOG, InstanceRevision(instance, revision))
+    except CallFailedError:
+        return
     except HostError as error:
         yield f"  cannot read its log: {error.first_line}"
         return
-    if lines := result.stdout.decode("utf-8", "replace").splitlines()[:_MAX_LOG_LINES]:
+    if lines := log.splitlines()[:_MAX_LOG_LINES]:
         yield sanitize_line(f"  log of {instance} on {host}:")
     for line in lines:
         yield f"  | {sanitize_line(line.expandtabs(4)[:_MAX_LOG_WIDTH])}"

@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import LocalRoute
+
 from ..common.errors import HostError
 from ..common.polling import Attempts
 from ..session.facts.firewalls import blocking_firewalls
 from ..session.facts.model import Facts
 from ..session.ssh.fleet import Fleet
-from .reachability import run_probe
+from ..session.ssh.host_call import call
 from .url_checks import UrlFinding, UrlProblem, UrlTarget, is_still_unanswered
 
 _DNS_PROBLEMS = (UrlProblem.NO_RECORD, UrlProblem.WRONG_RECORD)
-_PROBE_TIMEOUT = 20.0  # seconds
 _SETTLE_TIME = 5.0  # seconds for the load balancer to apply a new route
 
 
@@ -48,11 +50,11 @@ def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Seque
 
 
 def _answers_on_its_host(fleet: Fleet, target: UrlTarget) -> bool:
-    arguments = (target.host, target.port, target.uses_tls, target.path)
+    route = LocalRoute(target.host, target.port, target.uses_tls, target.path)
     try:
         return any(
-            run_probe(fleet[target.balancer_host], "check_local_route", arguments, _PROBE_TIMEOUT).strip() == b"yes"
+            call(fleet[target.balancer_host], calls.CHECK_LOCAL_ROUTE, route)
             for _ in Attempts(_SETTLE_TIME if target.is_new else 0, 0.5)
         )
-    except HostError, ValueError:
+    except HostError:
         return False

@@ -6,16 +6,18 @@ connection from another host does.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import PortTargets
+
 from ..common.errors import parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
-from ..common.scripts import load_python_script
 from ..config.model.network import MESH_DEVICE, MESH_PORT, ROUTER_MARK
 from ..session.facts.firewalls import FIREWALLD_NAME, firewalld_commands
 from ..session.facts.model import UnmanagedFirewall
+from ..session.ssh.host_call import call
 from ..session.ssh.remote import Remote
 from .model import ClusterHealth, HostHealth
 from .network import NetworkHealth
@@ -91,33 +93,14 @@ def passing_endpoints(network: NetworkHealth, services: Iterable[str]) -> list[E
     ]
 
 
-def run_probe(remote: Remote, program: str, arguments: tuple[object, ...], timeout: float) -> bytes:
-    """Call `main` of a program in `scripts/python` on the host, and return its output. Raises ValueError if it fails."""
-    script = f"{load_python_script(program)}\nmain{arguments!r}\n"
-    result = remote.run(["python3", "-I", "-"], [script.encode()], timeout=timeout, repeat=True)
-    if result.code != 0:
-        raise ValueError(result.stderr.strip().rpartition("\n")[2] or f"exit code {result.code}")
-    return result.stdout
-
-
 def probe_endpoints(remote: Remote, endpoints: Sequence[Endpoint]) -> tuple[str, ...]:
     """Return the connection error for each endpoint, or "" if it is reachable. Raises HostError if the probe fails."""
-    targets = [(endpoint.address, endpoint.port) for endpoint in endpoints]
-    with parsing_host_data(remote.host.name, "the port probe results"):
-        output = run_probe(remote, "check_ports", (targets,), timeout=30 + 5 * len(targets) / _PARALLEL_CONNECTIONS)
-        return parse_probe_results(output, len(endpoints))
-
-
-def parse_probe_results(output: bytes, count: int) -> tuple[str, ...]:
-    """Parse the output of check_ports.py into one error per port, which is empty if the port is reachable.
-
-    Raises:
-        ValueError: The output is not a JSON list of `count` strings.
-    """
-    results = json.loads(output)
-    if not isinstance(results, list) or len(results) != count or not all(isinstance(a, str) for a in results):
-        raise ValueError(f"expected {count} results")
-    return tuple(sanitize_line(a)[:_MAX_REASON_LENGTH] for a in results)
+    request = PortTargets([(endpoint.address, endpoint.port) for endpoint in endpoints])
+    errors = call(remote, calls.CHECK_PORTS, request, timeout=30 + 5 * len(endpoints) / _PARALLEL_CONNECTIONS)
+    with parsing_host_data(remote.host.name, calls.CHECK_PORTS.subject):
+        if len(errors) != len(endpoints):
+            raise ValueError(f"expected {len(endpoints)} results")
+    return tuple(sanitize_line(error)[:_MAX_REASON_LENGTH] for error in errors)
 
 
 @dataclass(slots=True)

@@ -6,45 +6,27 @@ The probes run in the host's own network namespace, so they do not test the isol
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import calls, naming
 from nexus_agents.protocol.applications import DEFAULT_APP, short_name
-from nexus_agents.protocol.codec import decode
+from nexus_agents.protocol.call_messages import Listeners, RoutingProbe, RoutingTargets
 from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, application_domain, resolver_address
 
-from ..common.errors import HostError, parsing_host_data
+from ..common.errors import HostError
 from ..common.formatting import join_truncated
 from ..common.polling import Attempts
 from ..session.facts.paths import ROUTER_UNIT
 from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.host_call import call
 from ..session.ssh.remote import Remote
 from .network import NetworkHealth
 from .problems import Problem, ProblemKind
 from .queries import fetch_services_health
-from .reachability import Endpoint, probe_endpoints, run_probe
+from .reachability import Endpoint, probe_endpoints
 from .wait import POLL_INTERVAL
 
 CONFIRMATION_TIMEOUT = 5.0  # seconds for the agents to apply a table that has just been written
 _MAX_LISTED = 5  # names in one line
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Listeners:
-    """The listening TCP ports of a network namespace, on loopback addresses and on others."""
-
-    loopback: tuple[int, ...] = ()
-    reachable: tuple[int, ...] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RoutingProbe:
-    """The output of check_routing.py on one host."""
-
-    missing_tables: tuple[str, ...] = ()  # of nftables
-    answers: Mapping[str, str] = field(default_factory=dict)  # DNS name -> address, or ""
-    dns_error: str = ""  # why the DNS server did not respond
-    listeners: Mapping[str, Listeners] = field(default_factory=dict)  # by the address of a local endpoint
 
 
 def check_routing(fleet: Fleet, reachable: Sequence[str], network: NetworkHealth) -> tuple[list[Problem], str]:
@@ -77,7 +59,7 @@ def check_routing(fleet: Fleet, reachable: Sequence[str], network: NetworkHealth
 
 
 def probe_routers(remotes: Sequence[Remote], network: NetworkHealth) -> tuple[dict[str, RoutingProbe], list[HostError]]:
-    """Run check_routing.py on those of the hosts that have a router. Return the results by host name, and the errors."""
+    """Probe those of the hosts that have a router. Return the results by host name, and the errors."""
     if network.table is None or network.hosts is None:
         return {}, []
     table, network_range = network.table, network.hosts.range
@@ -85,10 +67,8 @@ def probe_routers(remotes: Sequence[Remote], network: NetworkHealth) -> tuple[di
     def probe(remote: Remote) -> RoutingProbe:
         host = remote.host.name
         addresses = sorted({e.address for entry in table.services.values() for e in entry.endpoints if e.host == host})
-        with parsing_host_data(host, "the routing probe results"):
-            apps = {name: app for name, (app, _) in expected_answers(table, host).items()}
-            arguments = (resolver_address(network_range), apps, addresses)
-            return decode(RoutingProbe, run_probe(remote, "check_routing", arguments, timeout=60))
+        apps = {name: app for name, (app, _) in expected_answers(table, host).items()}
+        return call(remote, calls.CHECK_ROUTING, RoutingTargets(resolver_address(network_range), apps, addresses))
 
     routers = {name for name, host in table.hosts.items() if host.confirming_agents}
     return for_each_host([remote for remote in remotes if remote.host.name in routers], probe)

@@ -21,7 +21,7 @@ from pathlib import Path
 from nexus_ops.session.artifacts.agents import build_agents
 from nexus_ops.session.artifacts.model import Artifact
 from nexus_ops.common import resources
-from nexus_ops.common.scripts import load_python_script, load_shell_script
+from nexus_ops.common.scripts import bundle_python_script, load_shell_script
 from nexus_ops.config.inventory.parser import parse_inventory
 from nexus_ops.deploy.desired.host import ClusterContext, desired_manifest
 from nexus_ops.session.facts.addresses import HostAddress
@@ -40,7 +40,7 @@ binaries = {
 manifest = desired_manifest(context, cluster.hosts[0], binaries)
 assert resources.IS_INSTALLED and str(resources.RESOURCES_DIR).startswith(sys.prefix)
 assert all(load_shell_script(name).endswith('main "$@"\\n') for name in ("apply", "fault", "probe", "lock"))
-assert "def main(" in load_python_script("check_ports")
+assert b"def main(" in bundle_python_script("check_ports")
 print(len(manifest.files), "files,", len(manifest.units), "units, agents", agents.version)
 """
 

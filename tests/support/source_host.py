@@ -37,8 +37,9 @@ class SourceHost:
         return upload_source(cast(Remote, self), store, source, lambda _: None)
 
     def run(
-        self, argv: list[str], stdin: Iterable[bytes], on_line: Callable[[str], None] = print, **_: Any
+        self, argv: list[str], stdin: Iterable[bytes], on_line: Callable[[str], None] | None = None, **_: Any
     ) -> CommandResult:
+        on_line = on_line or print
         argv = [*self.wrapper, sys.executable, *(f"{self.root}{a}" if a.startswith("/var/") else a for a in argv[1:])]
         remaining, output = self.breaks.pop(0) if self.breaks else sys.maxsize, []
         with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:

@@ -162,6 +162,26 @@ def test_volume_operations_leave_the_kind_to_select_volume(module: str) -> None:
     assert not [name for name in imports(path) if ".standby" in name]
 
 
+def test_python_runs_on_hosts_only_through_the_table_of_calls() -> None:
+    """No other module builds a command line for a host's Python, or names a subcommand of the agents."""
+    starts_python = re.compile(r'python3", "-[Ic]"|AGENT_ZIPAPP, "|\bPYTHON_BOOTSTRAP\b')
+    users = {str(path.relative_to(OPERATOR)) for path in sources(OPERATOR) if starts_python.search(path.read_text())}
+    assert users == {
+        "session/ssh/host_call.py",
+        "common/scripts.py",  # defines the bootstrap
+        "session/ssh/consul_http.py",  # the relay to Consul is part of the connection
+        "chaos/runner/postgres.py",  # runs in the container of a database member
+        "lab/compose.py",  # the command of a lab's container
+    }
+
+
+def test_entry_point_and_table_import_no_handler_or_message() -> None:
+    """Every start of the zipapp compiles them."""
+    modules = ("__main__", "protocol/calls", "protocol/call_rows")
+    imported = {name.split(".")[1:3][-1] for m in modules for name in imports(AGENTS / f"{m}.py") if "nexus_agents." in name}
+    assert imported <= {"protocol", "calls", "call_rows", "lazy", "common", "notify", "runtime", "version"}
+
+
 def test_host_code_imports_only_bundled_libraries() -> None:
     """Hosts have the standard library, and the zipapp bundles dacite. A deploy installs the others on managers."""
     available = sys.stdlib_module_names | {"nexus_agents", "dacite"}

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import PortTargets
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
 from nexus_agents.protocol.shared_paths import has_access_rules
@@ -13,13 +15,14 @@ from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...common.errors import InputError, RefusedError
 from ...common.refusals import Refusal
-from ...common.scripts import load_python_script, load_shell_script
+from ...common.scripts import load_shell_script
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
 from ...config.placement.outages import Cause, Effect, Outage
 from ...health.postgres.model import Member, find_leader
 from ...health.services import ServicesHealth
 from ...session.facts.addresses import HostAddress
+from ...session.ssh.host_call import encode_call
 from ..faults import bad_version, blast_radius, catalog, postgres, standbys, targets
 from ..faults.guarantees import GUARANTEES, Expectation, select_expectation
 from ..faults.model import Fault
@@ -157,7 +160,7 @@ class DrillPlan:
     def watch_command(self) -> tuple[str, ...]:
         """The command whose output shows the fault's effect. Empty if that is observed in another way."""
         if self.connections:
-            return ("python3", "-I", "-c", f"{load_python_script('check_ports')}main({list(self.connections.values())!r})")
+            return encode_call(calls.CHECK_PORTS, PortTargets(list(self.connections.values()))).as_one_command()
         unit = str(catalog.affected_unit(self.fault, self.values, self.target.instance))
         unit_state = ("systemctl", "show", "-p", "MainPID", "-p", "NRestarts", "-p", "ActiveState", unit)
         if self.fault.checks_dns:

@@ -7,13 +7,14 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.spec import content_hash
 
 from ...common.errors import NexusError
 from ...common.formatting import Reporter, sanitize_line
 from ...session.artifacts import docker
 from .model import image_repository
-from .registry_images import DIGEST, Lookup
+from .registry_images import DIGEST
 
 PULL_SUFFIX = "-pull-"  # in the ID of a build on a worker, between the digests of its inputs and of its base images
 
@@ -54,10 +55,11 @@ class BasePuller:
         """Return `TAG@DIGEST` for each of these images whose registry responds."""
         tags = self._tags(names)
         for name in (name for name in tags if name not in self.digests):
-            digest, error, _ = self.query(name)
-            self.digests[name] = digest if DIGEST.fullmatch(digest) else ""
+            lookup = self.query(name)
+            self.digests[name] = lookup.digest if DIGEST.fullmatch(lookup.digest) else ""
             if not self.digests[name]:
-                self.report(f"warning: the base image {name} is not updated: {sanitize_line(error or 'invalid digest')}")
+                reason = sanitize_line(lookup.error or "invalid digest")
+                self.report(f"warning: the base image {name} is not updated: {reason}")
         return tuple(f"{name}@{self.digests[name]}" for name in tags if self.digests[name])
 
     def suffix(self, bases: Collection[str], *, installs_packages: bool) -> str:

@@ -15,7 +15,8 @@ from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, Lock, Thread
 
-from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import AssetsSource
 from nexus_agents.protocol.image_archive import ImageArchive, Layer, parse_layer_lists, shared_layers
 from nexus_agents.protocol.image_content import content_digest
 from nexus_agents.protocol.peers import GRANT_SECONDS, Share
@@ -32,11 +33,11 @@ from ...session.artifacts import docker
 from ...session.artifacts.build_context import read_context
 from ...session.artifacts.image_export import export_image
 from ...session.facts.model import Facts
-from ...session.facts.paths import AGENT_ZIPAPP
 from ...session.images import pull_missing_image
 from ...session.ssh.errors import checked, command_error
 from ...session.ssh.execute import CommandLimits, CommandResult
 from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
+from ...session.ssh.host_call import stream_call
 from ...session.ssh.remote import Remote
 from .base_images import PULL_SUFFIX
 from .model import ImageAssets, assets_to_extract, image_repository
@@ -45,7 +46,6 @@ from .progress import ProgressListener, run_with_progress, with_upload_progress
 LOADING = "loading the image into Docker"
 _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
 _LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
-_EXTRACT_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=1800)  # a pull prints nothing until it ends
 _BUILD_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)
 _RETAINED_LINES = 1000  # of a build's output, to find the step that failed
 _MAX_STEP_LENGTH = 60
@@ -170,16 +170,16 @@ def shared_image(remote: Remote, request: Share, archive: Iterable[bytes] = ()) 
     """Make a host serve all receivers of an image from one archive during the block. Raises HostError before it."""
     finished, outcome = Event(), SimpleQueue[Exception | None]()
 
-    def stdin() -> Iterator[bytes]:
-        yield encode(request) + b"\n"
+    def data() -> Iterator[bytes]:
         yield from archive
         finished.wait()
 
     def run() -> None:
         try:
-            # sshd may not notice that this machine is gone.
-            argv = ["timeout", str(GRANT_SECONDS), "python3", "-I", AGENT_ZIPAPP, "share"]
-            result = remote.run(argv, stdin(), on_line=lambda _: outcome.put(None), limit=_LOAD_LIMIT)
+            expiry = ["timeout", str(GRANT_SECONDS)]  # sshd may not notice that this machine is gone
+            result = stream_call(
+                remote, calls.SHARE_IMAGE, request, data=data(), on_line=lambda _: outcome.put(None), wrapper=expiry
+            )
             outcome.put(command_error(remote.host, result))
         except Exception as error:
             outcome.put(error)
@@ -282,8 +282,7 @@ def _extract_on_host(remote: Remote, pending: Collection[ImageAssets]) -> list[s
     for assets in pending:
         result = pull_missing_image(remote, assets.image)
         if not result.code:
-            argv = ["python3", "-I", AGENT_ZIPAPP, "assets", assets.service, assets.image, assets.directory]
-            result = remote.run(argv, limit=_EXTRACT_LIMIT, repeat=True)
+            result = stream_call(remote, calls.EXTRACT_ASSETS, AssetsSource(assets.service, assets.image, assets.directory))
         if result.code:
             errors.append(f"{assets.service}: {assets.image}: {_last_error_line(result)}")
     return errors

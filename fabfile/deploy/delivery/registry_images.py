@@ -6,33 +6,27 @@ import base64
 import json
 import re
 from collections.abc import Collection, Mapping
-from typing import NamedTuple, get_args
+from dataclasses import replace
+from typing import get_args
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import Lookup, RegistryImage
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
 
-from ...common.errors import HostError, parsing_host_data
+from ...common.errors import HostError
 from ...common.formatting import Reporter
-from ...common.scripts import load_python_script
 from ...config.model.cluster import Arch, Cluster
 from ...config.model.image import host_arch
 from ...config.model.service import Published, Services
 from ...session.facts.model import Facts
 from ...session.ssh.fleet import Fleet
+from ...session.ssh.host_call import call
 from ...session.workspace.vault.store import Vault
 from . import model
 from .model import is_eligible_host
 from .variants import host_architectures, images_of, with_variants
 
 DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
-_TAG_LOOKUP_TIMEOUT = 40.0  # seconds per tag
-
-
-class Lookup(NamedTuple):
-    """A registry's answer. Either `digest` or `error` is empty."""
-
-    digest: str = ""
-    error: str = ""
-    architectures: tuple[str, ...] = ()
 
 
 def with_registry_architectures[S: Services](
@@ -73,14 +67,12 @@ def with_registry_architectures[S: Services](
 
 def query_registry(fleet: Fleet, host: str, image: str) -> Lookup:
     """Look up an image from a worker. The login is sent over stdin."""
-    script = f"{load_python_script('resolve_tags')}\nmain({[(image, _registry_auth(fleet.cluster, image))]!r})\n"
+    request = RegistryImage(image, _registry_auth(fleet.cluster, image))
     try:
-        result = fleet[host].run(["python3", "-I", "-"], [script.encode()], timeout=_TAG_LOOKUP_TIMEOUT, repeat=True)
-        with parsing_host_data(host, f"the digest of {image}"):
-            [[digest, reason, arches]] = json.loads(result.stdout)
-            return Lookup(str(digest), str(reason), tuple(sorted({*map(host_arch, arches)} & {*get_args(Arch)})))
+        lookup = call(fleet[host], calls.RESOLVE_TAG, request)
     except HostError as error:
         return Lookup(error=error.first_line)
+    return replace(lookup, architectures=tuple(sorted({*map(host_arch, lookup.architectures)} & {*get_args(Arch)})))
 
 
 def _registry_auth(cluster: Cluster, image: str) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
+from nexus_agents.protocol.call_messages import Lookup
+
 from ...common.formatting import Reporter
 from ...config.model.image import ResolvedImages
 from ...config.model.service import Published, Service, Services
@@ -16,7 +18,7 @@ from . import model
 from .base_images import BasePuller
 from .build_images import ImageBuilder
 from .images import find_missing_images
-from .registry_images import Lookup, query_registry, with_registry_architectures
+from .registry_images import query_registry, with_registry_architectures
 from .tags import pin_tags
 from .variants import preferred_variants, with_variants
 

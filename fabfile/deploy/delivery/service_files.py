@@ -7,20 +7,20 @@ holds. A plan for all applications needs a lock that excludes all their deploys.
 from __future__ import annotations
 
 import base64
-import json
 from collections.abc import Sequence
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import NewFiles, OldFiles
 from nexus_agents.protocol.service_files import file_digest
 
 from ...common.errors import HostError
 from ...common.formatting import pluralize
-from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published
 from ...session.consul_client.service_files import delete_other_files, read_files, store_files
 from ...session.facts.service_files import app_of_path
-from ...session.ssh.errors import checked
 from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.host_call import call
 from ...session.ssh.remote import Remote
 from .file_plan import ServiceFilesPlan, list_needed_files
 from .progress import ProgressListener, run_with_progress
@@ -52,7 +52,8 @@ def install_service_files(
 
     def install(remote: Remote) -> str:
         found = [file for file in plan.missing[remote.host.name] if file.path in contents]
-        _run(remote, "install", [(f.path, f.mode, f.group, base64.b64encode(contents[f.path]).decode()) for f in found])
+        request = NewFiles([(f.path, f.mode, f.group, base64.b64encode(contents[f.path]).decode()) for f in found])
+        call(remote, calls.INSTALL_FILES, request)
         return f"installed {pluralize(len(found), 'file')}"
 
     progress.wave("secrets and files", list(plan.missing))
@@ -84,20 +85,13 @@ def prune_service_files(
     unneeded = {}
     for name, present in plan.present.items():
         if paths := present.union(file.path for file in plan.missing.get(name, ())) - needed[name].keys():
-            unneeded[name] = sorted(paths)
+            unneeded[name] = OldFiles(sorted(paths))
     errors = []
     try:
         delete_other_files(servers, plan.app, [file.path for file in stored])
     except HostError as error:
         errors.append(error)
-    errors += for_each_host([fleet[name] for name in unneeded], lambda r: _run(r, "remove", unneeded[r.host.name]))[1]
+    remotes = [fleet[name] for name in unneeded]
+    errors += for_each_host(remotes, lambda remote: call(remote, calls.REMOVE_FILES, unneeded[remote.host.name]))[1]
     for failure in errors:
         progress.notice(failure.host, f"old secrets and files were not removed: {failure.first_line}")
-
-
-def _run(remote: Remote, verb: str, request: object) -> None:
-    argv = ["python3", "-I", "-S", "-c", PYTHON_BOOTSTRAP, verb]
-    result = remote.run(
-        argv, [bundle_python_script("service_files", "common.service_files"), json.dumps(request).encode()], repeat=True
-    )
-    checked(remote.host, result)

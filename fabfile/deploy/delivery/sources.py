@@ -13,17 +13,18 @@ from functools import partial
 from queue import SimpleQueue
 from urllib.parse import quote
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import SourceInstall, SourceVersion
 from nexus_agents.protocol.source_manifest import parse_record, split_pages, split_records
 
 from ...common.errors import HostError
 from ...common.formatting import Reporter, format_bytes, pluralize
-from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
 from ...config.model.cluster import Cluster
 from ...session.artifacts.binaries import cache_dir
 from ...session.artifacts.source_store import DamagedObjectError, SourceStore
 from ...session.ssh.errors import command_error
-from ...session.ssh.execute import CommandLimits
 from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet
+from ...session.ssh.host_call import encode_call, stream_call
 from ...session.ssh.remote import Remote
 from ...session.workspace.state import StateDirectory
 from .model import SourceUpload
@@ -31,7 +32,6 @@ from .progress import ProgressListener, run_with_progress, with_upload_progress
 
 MIN_ENTRIES_TO_CLONE = 2000  # a host links fewer in under 0.1 s
 _COMPRESSION_LEVEL = 4  # each host has its own stream, so speed matters more than the last few percent
-_UPLOAD_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200, max_output_bytes=1 << 28)  # 72 bytes per requested file
 
 
 def upload_to_hosts(fleet: Fleet, source: SourceUpload, hosts: Iterable[str], progress: ProgressListener) -> None:
@@ -62,21 +62,23 @@ def upload_source(remote: Remote, store: SourceStore, source: SourceUpload, repo
     damaged = HostError(host, f"the local copy of {source.service} in {store.directory} is damaged", "run inv deploy again")
     if not manifest:
         raise damaged
-    argv = [
-        *_receiver_argv("install", source),
-        hashlib.sha256(manifest).hexdigest(),
-        source.active_sha256 or "-",
-        "caddy" if source.kind == "static" else "-",
-        source.app,
-    ]
+    request = SourceInstall(
+        directory=source.directory,
+        version=source.sha256,
+        checksum=hashlib.sha256(manifest).hexdigest(),
+        active=source.active_sha256 or "-",
+        group="caddy" if source.kind == "static" else "-",
+        app=source.app,
+    )
+    script_size = sum(map(len, encode_call(calls.INSTALL_SOURCE, request).stdin))
     sent, remaining = 0, None
     while True:
         sender = _Sender(store, manifest, lambda text: report(f"{source.service}: {text}"))
         try:
-            result = remote.run(argv, sender.stdin(), limit=_UPLOAD_LIMIT, on_line=sender.on_line)
+            result = stream_call(remote, calls.INSTALL_SOURCE, request, data=sender.stdin(), on_line=sender.on_line)
         finally:
             sender.stop()
-        sent += sender.sent
+        sent += script_size + sender.sent
         if sender.found_damage:
             raise damaged
         if not result.connection_lost:
@@ -94,15 +96,7 @@ def upload_source(remote: Remote, store: SourceStore, source: SourceUpload, repo
 def prepare_next_upload(remote: Remote, store: SourceStore, source: SourceUpload) -> None:
     """Clone a large version on the host, which speeds up the next upload. A failure only costs that time."""
     if store.manifest(source.checksum).count(0) >= MIN_ENTRIES_TO_CLONE:
-        remote.run(_receiver_argv("clone", source), [_receiver_code()], limit=_UPLOAD_LIMIT)
-
-
-def _receiver_argv(verb: str, source: SourceUpload) -> list[str]:
-    return ["python3", "-I", "-S", "-X", "utf8", "-c", PYTHON_BOOTSTRAP, verb, source.directory, source.sha256]
-
-
-def _receiver_code() -> bytes:
-    return bundle_python_script("delivery.install_source", "protocol.source_manifest")
+        stream_call(remote, calls.CLONE_SOURCE, SourceVersion(source.directory, source.sha256))
 
 
 class _Sender:
@@ -136,7 +130,7 @@ class _Sender:
         self._requests.put(None)
 
     def stdin(self) -> Iterator[bytes]:
-        """Yield the receiver's code and its input."""
+        """Yield the receiver's input."""
         try:
             for chunk in filter(None, self._exchange()):
                 self.sent += len(chunk)
@@ -145,7 +139,6 @@ class _Sender:
             self.found_damage = True
 
     def _exchange(self) -> Iterator[bytes]:
-        yield _receiver_code()
         pages = {hashlib.sha256(page).hexdigest(): page for page in split_pages(self._manifest)}
         yield from self._compress([" ".join(f"{sha256}:{len(page)}" for sha256, page in pages.items()).encode(), b"\n"])
         # A single page is sent without a request, which saves a round trip.

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
+from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
@@ -159,7 +160,7 @@ class _Resolver:
 
     def __init__(self, fleet: Fleet, report: Reporter) -> None:
         self._fleet, self._report = fleet, report
-        self._lookups: dict[str, registry_images.Lookup] = {}
+        self._lookups: dict[str, Lookup] = {}
         self._stored: dict[tuple[str, str], _StoredImage | None] = {}
 
     def resolve(self, service: Service, deployed: _Pin | None, workers: list[str], is_pulled: bool) -> _Pin:
@@ -174,7 +175,8 @@ class _Resolver:
             local = [host for host, image in stored.items() if not self._is_from_registry(host, tag, image)]
             if len(local) == len(workers):
                 return _Pin(tag, self._stored_ids(tag, workers))  # a registry's image of that name would be another one
-        digest, reason, _ = self._query(workers[0], tag)
+        lookup = self._query(workers[0], tag)
+        digest, reason = lookup.digest, lookup.error
         if DIGEST.fullmatch(digest):
             if local:
                 others = join_truncated((host for host in workers if host not in local), 3)
@@ -188,7 +190,7 @@ class _Resolver:
             return self._fall_back(service, deployed, workers, reason or "the digest is invalid")
         return _Pin(tag, self._stored_ids(tag, workers))  # if no worker has it, their pulls report the cause
 
-    def _query(self, worker: str, reference: str) -> registry_images.Lookup:
+    def _query(self, worker: str, reference: str) -> Lookup:
         if reference not in self._lookups:
             self._lookups[reference] = registry_images.query_registry(self._fleet, worker, reference)
         return self._lookups[reference]
@@ -196,10 +198,11 @@ class _Resolver:
     def _is_from_registry(self, worker: str, tag: str, image: _StoredImage) -> bool:
         def registry_has(reference: str) -> bool:
             is_new = reference not in self._lookups
-            digest, error, _ = self._query(worker, reference)
-            if is_new and digest != image.id:
-                self._report(f"{tag} on {worker} counts as a local image, because its registry does not confirm it: {error}")
-            return digest == image.id
+            lookup = self._query(worker, reference)
+            if is_new and lookup.digest != image.id:
+                cause = f"its registry does not confirm it: {lookup.error}"
+                self._report(f"{tag} on {worker} counts as a local image, because {cause}")
+            return lookup.digest == image.id
 
         return is_from_registry(image.inspected, tag, registry_has)
 

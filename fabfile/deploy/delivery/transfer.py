@@ -14,8 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, try_decode
+from nexus_agents.protocol import calls, keys
 from nexus_agents.protocol.delivery import ArtifactKind, Cause, Need
 from nexus_agents.protocol.peers import (
     Fetch,
@@ -37,10 +36,8 @@ from ...config.model.image import LocalImage
 from ...session.artifacts.image_export import export_directory
 from ...session.consul_client.api import live_members, query_first_server
 from ...session.consul_client.kv import KvStore
-from ...session.facts.paths import AGENT_ZIPAPP
-from ...session.ssh.errors import checked
-from ...session.ssh.execute import CommandLimits
 from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.host_call import call
 from ...session.ssh.remote import Remote
 from .images import LOADING, ImageUpload, build_on_worker, read_content_digest, shared_image
 from .model import SourceUpload, image_repository
@@ -49,7 +46,6 @@ from .progress import ProgressListener
 from .sources import upload_to_hosts
 from .variants import Builds, Variants
 
-_FETCH_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200)  # `docker save` and `docker load` print nothing
 _MAX_PARALLEL_TRANSFERS = 3  # each needs two of the ten sessions that sshd allows by default
 _MAX_RECEIVERS = 12  # of each transfer, which together reach MaxConnections of nexus-peer.socket
 _LOCAL = "local"  # the operator's machine, in progress events
@@ -226,34 +222,31 @@ class _Distribution:
             raise HostError(remote.host.name, "the connection was lost")
         receivers = tuple(self.addresses[host] for host in self.pending)
         grant = Grant(artifact=self.transfer.artifact, ticket=secrets.token_hex(16), addresses=receivers)
-        checked(remote.host, remote.run(["python3", "-I", AGENT_ZIPAPP, "grant"], [encode(Grants((grant,)))], repeat=True))
+        call(remote, calls.GRANT, Grants((grant,)))
         return Origin(host=remote.host.name, address=self.addresses[remote.host.name], ticket=grant.ticket)
 
     def _receive(self, remote: Remote, origins: tuple[Origin, ...]) -> str:
         """Make a target fetch the artifact, and return a summary. Raises HostError."""
-        host, local, events = remote.host.name, self.transfer.local, list[FetchEvent]()
+        host, local = remote.host.name, self.transfer.local
 
         def describe(event: FetchEvent) -> str:
             return f"received {format_bytes(event.received)} of {self._title} from {sanitize_line(event.origin)}"
 
-        def on_line(line: str) -> None:
-            if event := try_decode(FetchEvent, line.encode()):
-                events.append(event)
-                if event.state is FetchState.RECEIVING:
-                    self.progress.step(host, LOADING if event.is_loading else describe(event))
+        def show(event: FetchEvent) -> None:
+            if event.state is FetchState.RECEIVING:
+                self.progress.step(host, LOADING if event.is_loading else describe(event))
 
         active = local.active_sha256 if isinstance(local, SourceUpload) else ""
-        request = encode(Fetches((Fetch(artifact=self.transfer.artifact, origins=origins, active=active),)))
-        argv = ["python3", "-I", AGENT_ZIPAPP, "fetch"]
+        request = Fetches((Fetch(artifact=self.transfer.artifact, origins=origins, active=active),))
         self.progress.step(host, f"requesting {self._title} from {origins[0].host}")
-        checked(remote.host, remote.run(argv, [request], on_line=on_line, limit=_FETCH_LIMIT, repeat=True))
-        failures = events[-1].failures if events else ()
+        result = call(remote, calls.FETCH, request, on_event=show)
+        failures = result.failures
         causes = "; ".join(sanitize_line(f"from {failure.origin}: {failure.detail}") for failure in failures)
         problem = f"cannot fetch the {self._title} {causes}".strip()
-        if events and events[-1].state is FetchState.INSTALLED:
+        if result.state is FetchState.INSTALLED:
             if failures:
                 self.progress.notice(host, f"warning: {problem}")
-            return describe(events[-1]) if events[-1].origin else "already present"
+            return describe(result) if result.origin else "already present"
         # An origin has more space for an upload once it has released the shared archive.
         if any(failure.error is FetchError.DISK_FULL and failure.origin != host for failure in failures):
             hint = "no service was changed; free disk space on the host, then run the command again"

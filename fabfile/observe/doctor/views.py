@@ -8,13 +8,15 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
+from nexus_agents.protocol.call_messages import LinkState
+
 from ...common.formatting import format_local_time
 from ...config.placement.outages import outage_table
 from ...health.backups import BACKUP_COLUMNS, backup_rows
 from ...health.problems import Severity
 from ...session.console.output import print_message, print_table, substitute_program_name
 from ...session.console.terminal import create_console
-from ...session.network.links import Link, LinkState
+from ...session.network.links import Link
 from .model import Diagnosis, Finding
 
 _INDENT = 9  # width of the severity column

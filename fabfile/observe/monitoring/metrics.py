@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import LocalSocket
+
 from ...common.errors import HostError
-from ...common.scripts import load_python_script
 from ...deploy.desired.agents import METRICS_SOCKET
 from ...session.ssh.fleet import for_each_host
+from ...session.ssh.host_call import CallFailedError, call
 from ...session.ssh.remote import Remote
 
 
@@ -18,13 +21,8 @@ def read_metrics(remotes: Iterable[Remote]) -> tuple[dict[str, str], list[HostEr
 
 def read_host_metrics(remote: Remote) -> str:
     """Return one host's OpenMetrics text. Raises HostError if the metrics agent does not respond."""
-    program = f"{load_python_script('fetch_metrics')}\nmain({METRICS_SOCKET!r})\n"
-    result = remote.run(["python3", "-I", "-"], [program.encode()], timeout=30, repeat=True)
-    if result.code != 0:
-        reason = result.stderr.strip().rpartition("\n")[2] or f"exit code {result.code}"
-        raise HostError(
-            remote.host.name,
-            f"cannot read metrics: {reason}",
-            "inv deploy installs the metrics agent; inv host.logs all --unit nexus-metrics",
-        )
-    return result.stdout.decode("utf-8", "replace")
+    try:
+        return call(remote, calls.FETCH_METRICS, LocalSocket(METRICS_SOCKET))
+    except CallFailedError as error:
+        hint = "inv deploy installs the metrics agent; inv host.logs all --unit nexus-metrics"
+        raise HostError(error.host, f"cannot read metrics: {error.reason}", hint) from error

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from nexus_agents.protocol import calls
 from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest
 from nexus_agents.protocol.backups import CONSUL, repository_name
 
@@ -67,5 +68,5 @@ def download_repository_snapshot(
         )
     credentials = load_keyring(manager.cluster).credentials(listed[name].destination, CONSUL, admin=True)
     request, chunks = ConsulSnapshotRequest(credentials=credentials, id=listed[name].snapshot.id), list[bytes]()
-    export_volume(manager, repository_name(CONSUL), request, chunks.append, verb="consul-snapshot")
+    export_volume(manager, calls.DOWNLOAD_SNAPSHOT, repository_name(CONSUL), request, chunks.append)
     return b"".join(chunks)

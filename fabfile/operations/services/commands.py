@@ -11,7 +11,8 @@ from dataclasses import asdict, replace
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import calls, naming
+from nexus_agents.protocol.call_messages import InstanceCommand
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.frames import STDIN, encode_frame
 from nexus_agents.protocol.spec import ServiceSpec
@@ -54,7 +55,6 @@ from ...session.consul_client.api import query_first_server
 from ...session.consul_client.application_lock import application_lock
 from ...session.consul_client.published_services import read_deployed_services
 from ...session.facts.managers import reachable_managers
-from ...session.facts.paths import AGENT_ZIPAPP
 from ...session.ssh.fleet import Fleet
 from ...session.state.operations import require_state_present
 from ...session.workspace.services_file import SERVICES_FILE, load_services_file, set_replicas
@@ -392,8 +392,9 @@ def _run_program(verb: str, cluster: Cluster, name: str, host: str, env: str) ->
             target, preamble = "-", encode_frame(STDIN, encode(spec))
         if terminal.has_terminal:
             print_message(f"{name} on {naming.instance_place(instance_host, slot)}")
-        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, verb, target, *terminal.arguments, *program]
-        run_attached(terminal, fleet[instance_host], argv, f"inv service.{verb} {name} -- …", preamble)
+        row = calls.EXEC_IN_INSTANCE if verb == "exec" else calls.RUN_ONE_OFF
+        request = InstanceCommand(target, *terminal.arguments, program)
+        run_attached(terminal, fleet[instance_host], row, request, f"inv service.{verb} {name} -- …", preamble)
 
 
 def _select_instance(fleet: Fleet, name: str, place: str, *, needs_instance: bool) -> tuple[str, int, ServiceSpec | None]:

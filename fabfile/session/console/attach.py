@@ -12,17 +12,18 @@ import signal
 import sys
 import termios
 import tty
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import chain
 from threading import Event, main_thread
 
 from invoke.exceptions import Exit
 
+from nexus_agents.protocol.call_rows import Stream
 from nexus_agents.protocol.frames import END, RESIZE, STDERR, STDIN, TERMINAL_SIZE, FrameDecoder, encode_frame
 
 from ...common.errors import HostError
-from ..ssh.execute import INTERACTIVE_LIMITS
+from ..ssh.host_call import stream_call
 from ..ssh.remote import Remote
 from .output import print_message
 
@@ -49,12 +50,12 @@ class AttachedTerminal:
         self.detached = False
 
     @property
-    def arguments(self) -> list[str]:
+    def arguments(self) -> tuple[str, str]:
         """The terminal size (ROWSxCOLUMNS, or "-" without a terminal) and type, as arguments for the host's side."""
         if not self.has_terminal:
-            return ["-", ""]
+            return "-", ""
         size = os.get_terminal_size(1)
-        return [f"{size.lines}x{size.columns}", os.environ.get("TERM", "")]
+        return f"{size.lines}x{size.columns}", os.environ.get("TERM", "")
 
     @contextmanager
     def raw_mode(self) -> Iterator[None]:
@@ -117,13 +118,18 @@ class AttachedTerminal:
             self._finished.set()  # ending the input notifies the program
 
 
-def run_attached(
-    terminal: AttachedTerminal, remote: Remote, argv: Sequence[str], retry_hint: str, preamble: bytes = b""
+def run_attached[Request](
+    terminal: AttachedTerminal,
+    remote: Remote,
+    row: Stream[Request],
+    request: Request,
+    retry_hint: str,
+    preamble: bytes = b"",
 ) -> None:
     """Run a program on a host, attached to the local stdin, stdout and stderr.
 
     Args:
-        argv: The command that starts the host's side, which reads frames from stdin.
+        row: The call that starts the host's side, which reads frames from stdin.
         retry_hint: The hint to show if the connection is lost.
         preamble: Bytes to send before the first frame.
 
@@ -134,9 +140,8 @@ def run_attached(
     name = remote.host.name
     try:
         with terminal.raw_mode():
-            result = remote.run(
-                argv, chain([preamble], terminal.input_frames()), limit=INTERACTIVE_LIMITS, on_chunk=terminal.handle_output
-            )
+            frames = chain([preamble], terminal.input_frames())
+            result = stream_call(remote, row, request, data=frames, on_chunk=terminal.handle_output)
     except KeyboardInterrupt:
         if not terminal.detached:
             raise

@@ -10,7 +10,6 @@ secrets.json, and is included in every export of the secrets.
 
 from __future__ import annotations
 
-import json
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -19,18 +18,20 @@ from pathlib import Path
 
 from pyrage import decrypt, encrypt, x25519
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import calls, keys
+from nexus_agents.protocol.call_messages import SnapshotTransfer
 
 from ...common.atomic_write import write_atomically
 from ...common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ...common.formatting import format_file_timestamp
 from ...common.refusals import Refusal
-from ...common.scripts import PYTHON_BOOTSTRAP, RUN_SCRIPT_FROM_STDIN, bundle_python_script, load_shell_script
+from ...common.scripts import RUN_SCRIPT_FROM_STDIN, load_shell_script
 from ...config.model.secrets import Secrets
 from ..ssh.consul_http import HttpResponse, socket_path
 from ..ssh.errors import checked
 from ..ssh.execute import CommandLimits
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
+from ..ssh.host_call import stream_call
 from ..ssh.remote import Remote
 from ..workspace.state import ENCRYPTED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX
 from ..workspace.vault.credentials import snapshot_public_key
@@ -46,8 +47,6 @@ REPOSITORY_SUFFIX = f"-backup{SNAPSHOT_SUFFIX}"  # ends the names of the snapsho
 _AGE_HEADER = b"age-encryption.org/"
 _SNAPSHOT_ENDPOINT = "/v1/snapshot"
 _TRANSFER_LIMITS = CommandLimits(idle_timeout=60, total_timeout=1800, max_output_bytes=1 << 30)
-# A restore must end before the stopped orchestrators restart: see `cluster.restore`.
-_RESTORE_LIMITS = CommandLimits(idle_timeout=60, total_timeout=240)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,10 +189,9 @@ def transfer_through_file(server: Remote, method: str, body: bytes) -> HttpRespo
         OSError: No complete response arrived from Consul.
     """
     server.tokens.check(server.token)
-    headers = json.dumps({"X-Consul-Token": server.token} if server.token else {})
-    argv = ["python3", "-I", "-c", PYTHON_BOOTSTRAP, socket_path(), method, _SNAPSHOT_ENDPOINT, str(len(body))]
-    stdin = [bundle_python_script("transfer_snapshot", "common.unix_http"), f"{headers}\n".encode(), body]
-    result = server.run(argv, stdin, limit=_RESTORE_LIMITS if body else _TRANSFER_LIMITS, repeat=not body)
+    headers = {"X-Consul-Token": server.token} if server.token else {}
+    request = SnapshotTransfer(socket_path(), method, _SNAPSHOT_ENDPOINT, len(body), headers)
+    result = stream_call(server, calls.RESTORE_SNAPSHOT if body else calls.SAVE_SNAPSHOT, request, data=[body])
     if result.code == 1:
         raise OSError(result.stderr.strip().rpartition("\n")[2])
     checked(server.host, result)

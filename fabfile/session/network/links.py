@@ -2,37 +2,26 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from enum import Enum
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import LinkState, MeshPeers
 from nexus_agents.protocol.timing import LAN
 
 from ...common.errors import HostError, MultipleErrors, parsing_host_data
 from ...common.formatting import join_truncated, sanitize_line
-from ...common.scripts import load_python_script
 from ...config.model.network import MESH_DEVICE, MESH_PORT
 from ..facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
 from ..facts.model import Facts
 from ..facts.paths import MESH_UNIT
 from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.host_call import call
 from ..ssh.remote import Remote
 
 # A host tries each endpoint of a peer for 6 s, and a peer has up to four or five.
 HANDSHAKE_TIMEOUT = 40.0  # seconds
 _MAX_NAMES_SHOWN = 5
-
-
-class LinkState(Enum):
-    """The result of a link test, from one end. The values are the output of check_mesh.py."""
-
-    UP = "up"
-    NO_INTERFACE = "no-interface"
-    NO_HANDSHAKE = "no-handshake"
-    NO_REPLY = "no-reply"  # there was a recent handshake, but no packet returns
-    LARGE_PACKETS_LOST = "large-packets-lost"
-    FILTERED = "filtered"  # pings return, but a firewall on the peer blocks Consul's port
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +58,12 @@ def measure_links(
 
     def measure(remote: Remote) -> list[Link]:
         source, names = remote.host.name, sorted(targets[remote.host.name])
-        call = f"main({MESH_DEVICE!r}, {[addresses[name] for name in names]!r}, {timeout!r}, {near!r})"
-        script = f"{load_python_script('check_mesh')}\n{call}\n"
-        result = remote.run(["python3", "-I", "-S", "-"], [script.encode()], timeout=timeout + 30, repeat=True)
-        with parsing_host_data(source, "the result of the mesh test"):
-            if result.code != 0:
-                raise ValueError(result.stderr.strip().rpartition("\n")[2] or f"exit code {result.code}")
+        peers = MeshPeers(MESH_DEVICE, [addresses[name] for name in names], timeout, near)
+        tests = call(remote, calls.CHECK_MESH, peers, timeout=timeout + 30)
+        with parsing_host_data(source, calls.CHECK_MESH.subject):
             return [
-                Link(source, name, LinkState(state), sanitize_line(str(endpoint))[:60], seconds and float(seconds))
-                for name, (state, endpoint, seconds) in zip(names, json.loads(result.stdout), strict=True)
+                Link(source, name, test.state, sanitize_line(test.endpoint)[:60], test.round_trip)
+                for name, test in zip(names, tests, strict=True)
             ]
 
     results, errors = for_each_host([fleet[name] for name, peers in targets.items() if peers], measure)

@@ -10,27 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from threading import Event
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import HostCommand
 from nexus_agents.protocol.frames import END, STDERR, STDIN, FrameDecoder, encode_frame
 
 from ...common.errors import HostError
 from ...common.polling import Attempts
-from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
-from .execute import INTERACTIVE_LIMITS, CommandResult
+from .execute import CommandResult
 from .fleet import for_each_host
+from .host_call import call_limits, encode_call
 from .remote import Remote
 
-ATTACH_PROGRAM = bundle_python_script("run_attached", "common.runtime", "protocol.frames", "worker.attached")
 _KEEPALIVE_INTERVAL = 1.0  # seconds between the empty frames that detect whether the wrapper is still running
-
-
-def attached_argv(terminal: Sequence[str], user: str, command: Sequence[str]) -> list[str]:
-    """Return the command line that runs the wrapper. Its stdin must be ATTACH_PROGRAM followed by frames.
-
-    Args:
-        terminal: The terminal's size and type, or `-` and "" for no terminal.
-        command: The command to run. If empty, the user's login shell runs.
-    """
-    return ["/usr/bin/python3", "-I", "-c", PYTHON_BOOTSTRAP, *terminal, user, *command]
 
 
 class ParallelCommand:
@@ -41,7 +32,7 @@ class ParallelCommand:
     """
 
     def __init__(self, command: Sequence[str], user: str, on_output: Callable[[str, bool, bytes], None]) -> None:
-        self._argv, self._on_output = attached_argv(["-", ""], user, command), on_output
+        self._call, self._on_output = encode_call(calls.RUN_ON_HOST, HostCommand("-", "", user, command)), on_output
         self._running: dict[str, Event] = {}  # by host name; setting the event closes the wrapper's stdin
         self._ended = False
 
@@ -90,12 +81,14 @@ class ParallelCommand:
                 else:
                     self._on_output(remote.host.name, kind == STDERR, content)
 
-        return remote.run(self._argv, _input_frames(stop), limit=INTERACTIVE_LIMITS, on_chunk=on_chunk)
+        # `stream_call` would send the wrapper, and so start the command, even after a Ctrl-C during the login.
+        stdin = _input_frames(b"".join(self._call.stdin), stop)
+        return remote.run(self._call.argv, stdin, limit=call_limits(calls.RUN_ON_HOST), on_chunk=on_chunk)
 
 
-def _input_frames(stop: Event) -> Iterator[bytes]:
+def _input_frames(wrapper: bytes, stop: Event) -> Iterator[bytes]:
     """Yield the wrapper and an EOF for the command's stdin, then keepalive frames until `stop` is set."""
     if not stop.is_set():
-        yield ATTACH_PROGRAM + encode_frame(END)
+        yield wrapper + encode_frame(END)
     while not stop.wait(_KEEPALIVE_INTERVAL):
         yield encode_frame(STDIN)

@@ -6,8 +6,9 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
 
+from nexus_agents.protocol import calls
 from nexus_agents.protocol.backup_runs import BackupRequest, ExportRequest, ExportResult
-from nexus_agents.protocol.backups import BackupReport, BackupResult, SnapshotKind
+from nexus_agents.protocol.backups import BackupResult, SnapshotKind
 
 from ...common.errors import HostError, RefusedError
 from ...common.refusals import Refusal
@@ -52,7 +53,7 @@ def back_up_to_repositories(
 
     A failure in a destination is not raised. The caller must check the `failure` of each result.
     """
-    return run_on_host(context.fleet[placement.host], "run", placement.name, request, BackupReport, context.report).results
+    return run_on_host(context.fleet[placement.host], calls.BACK_UP, placement.name, request, context.report).results
 
 
 def back_up_to_file(
@@ -88,7 +89,7 @@ def _export(
 ) -> ExportResult:
     remote, name = context.fleet[placement.host], placement.name
     try:
-        return export_volume(remote, name, request, on_chunk)
+        return export_volume(remote, calls.EXPORT_VOLUME, name, request, on_chunk)
     except MissingAgentsError as error:
         if request.dump:
             error.hint = "add --files to back up the files instead of a dump, or install the agents: inv deploy"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from nexus_agents.protocol import calls
 from nexus_agents.protocol.backups import (
     FailureReason,
     SnapshotKind,
@@ -73,7 +74,7 @@ def download_backup(context: VolumeContext, name: str, source: Source, file: str
                 stored = stored_backup(keyring, name, source, admin=True)
                 BackupWriter(write, TransferProgress(source.snapshot.size, context.report)).write(
                     source.snapshot.kind or SnapshotKind.FILES,
-                    lambda on_chunk: export_volume(choose_reader(context), name, stored, on_chunk, verb="download"),
+                    lambda on_chunk: export_volume(choose_reader(context), calls.DOWNLOAD_BACKUP, name, stored, on_chunk),
                 )
     except HostRunError as error:
         if error.failure.reason is FailureReason.DAMAGED:
@@ -93,7 +94,8 @@ def _write_point(context: VolumeContext, name: str, source: StoredBackup, write:
         raise
     context.report(f"{host}: recovering an isolated copy, and dumping it")
     BackupWriter(write, TransferProgress(0, context.report)).write(
-        SnapshotKind.DUMP, lambda on_chunk: export_volume(context.fleet[host], name, request, on_chunk, verb="replay")
+        SnapshotKind.DUMP,
+        lambda on_chunk: export_volume(context.fleet[host], calls.DUMP_RECOVERY_POINT, name, request, on_chunk),
     )
 
 

@@ -1,33 +1,25 @@
-"""Run `nexus-agents.pyz backups VERB VOLUME` on a host, and follow its events (see `protocol.backup_runs`)."""
+"""Make a `BackupRun` call on a host, and follow its events (see `protocol.backup_runs`)."""
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import replace
-from itertools import chain
 
-from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest, ExportRequest, ExportResult, RunEvent
+from nexus_agents.protocol.backup_runs import ExportResult, RunEvent
 from nexus_agents.protocol.backups import Failure, FailureReason
-from nexus_agents.protocol.codec import encode, from_data, try_decode
-from nexus_agents.protocol.restores import DrillRequest, StoredBackup
+from nexus_agents.protocol.call_messages import OnVolume
+from nexus_agents.protocol.call_rows import BackupRun
+from nexus_agents.protocol.codec import from_data, try_decode
 
 from ...common.errors import HostError, parsing_host_data
 from ...common.formatting import format_bytes, format_exact_time, sanitize_line
-from ...session.facts.paths import AGENT_ZIPAPP
 from ...session.ssh.errors import command_error
-from ...session.ssh.execute import CommandLimits, CommandResult
+from ...session.ssh.execute import CommandResult
+from ...session.ssh.host_call import stream_call
 from ...session.ssh.remote import Remote
 
 BACKUP_RUNBOOK = "see docs/runbook/backup-errors.md"
-_COMMAND = ("/usr/bin/python3", "-I", AGENT_ZIPAPP, "backups")
 _EVENTS_TO_STDOUT = ("sh", "-c", 'exec "$@" 2>&1', "nexus")  # only stdout is read as it arrives
-# A run sends heartbeats, but at a low CPU priority.
-_RUN_LIMITS = CommandLimits(idle_timeout=300, total_timeout=math.inf, max_output_bytes=0)
-# Only data counts as output here, and reading a sparse file of a terabyte produces none for a long time.
-_EXPORT_LIMITS = CommandLimits(idle_timeout=900, total_timeout=math.inf, max_output_bytes=0)
-_REPLAY_TIMEOUT = 86400.0  # seconds for a database's recovery, before its dump begins
 _EXIT_NO_PROGRAM = 2  # Python's exit code if the zipapp is missing
 _PROGRESS_INTERVAL = 5.0  # initial seconds between progress lines; grows to a minute during a long run
 
@@ -60,16 +52,15 @@ def describe_failure(failure: Failure) -> str:
     return detail if failure.reason is FailureReason.OTHER else f"{detail} ({failure.reason.value})"
 
 
-def run_on_host[T](
+def run_on_host[Request, Result](
     remote: Remote,
-    verb: str,
+    row: BackupRun[Request, Result],
     volume: str,
-    request: object,
-    result_type: type[T],
+    request: Request,
     report: Callable[[str], None] = lambda _: None,
     content: Iterable[bytes] = (),
-) -> T:
-    """Run a `backups` verb on the host, and return its result as `result_type`.
+) -> Result:
+    """Run a `backups` verb on the host, and return its result.
 
     The process reads `request` from stdin, followed by `content`. `report` receives the progress messages.
 
@@ -77,21 +68,16 @@ def run_on_host[T](
         HostRunError: The run failed.
         HostError: The connection was lost, or the run could not start or was killed.
     """
-    events, stdin = _EventReader(remote, report), chain([encode(request) + b"\n"], content)
-    ended = remote.run([*_EVENTS_TO_STDOUT, *_COMMAND, verb, volume], stdin, on_line=events.read, limit=_RUN_LIMITS)
-    return events.result(result_type, ended)
+    events = _EventReader(remote, report)
+    ended = stream_call(remote, row, OnVolume(volume, request), data=content, on_line=events.read, wrapper=_EVENTS_TO_STDOUT)
+    return events.result(row.result(), ended)
 
 
-def export_volume(
-    remote: Remote,
-    volume: str,
-    request: ExportRequest | ConsulSnapshotRequest | StoredBackup | DrillRequest,
-    on_chunk: Callable[[bytes], None],
-    verb: str = "export",
+def export_volume[Request](
+    remote: Remote, row: BackupRun[Request, ExportResult], volume: str, request: Request, on_chunk: Callable[[bytes], None]
 ) -> ExportResult:
     """Stream a gzipped archive or dump to `on_chunk`, with backpressure. Raises the same errors as `run_on_host`."""
-    limits = replace(_EXPORT_LIMITS, idle_timeout=_REPLAY_TIMEOUT) if isinstance(request, DrillRequest) else _EXPORT_LIMITS
-    ended = remote.run([*_COMMAND, verb, volume], [encode(request) + b"\n"], on_chunk=on_chunk, limit=limits)
+    ended = stream_call(remote, row, OnVolume(volume, request), on_chunk=on_chunk)
     events = _EventReader(remote, lambda _: None)
     for line in ended.stderr.splitlines():
         events.read(line)

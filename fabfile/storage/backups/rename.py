@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nexus_agents.protocol.backup_runs import CopyRequest, SnapshotList, backup_identity
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.backup_runs import CopyRequest, backup_identity
 from nexus_agents.protocol.backups import archive_name, repository_name
 
 from ...common.errors import HostError, RefusedError
@@ -74,7 +75,7 @@ def copy_backups(context: VolumeContext, rename: Rename, copies: BackupCopies) -
         source, target = (keyring.credentials(destination, name, admin=True) for name in pair)
         request = CopyRequest(source=source, target=target)
         try:
-            run_on_host(choose_reader(context), "copy", rename.new, request, SnapshotList, context.report)
+            run_on_host(choose_reader(context), calls.COPY_BACKUPS, rename.new, request, context.report)
         except HostError as error:
             error.hint = f"{rename.source.name} is unchanged; {error.hint}"
             raise

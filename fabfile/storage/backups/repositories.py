@@ -8,10 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from nexus_agents.protocol import keys
-from nexus_agents.protocol.archive import ArchiveContents, ArchiveReport, ArchiveRequest
+from nexus_agents.protocol import calls, keys
+from nexus_agents.protocol.archive import ArchiveContents, ArchiveRequest
 from nexus_agents.protocol.backup_health import evaluate_backups
-from nexus_agents.protocol.backup_runs import SnapshotList
 from nexus_agents.protocol.backups import (
     CONSUL,
     BackupPolicy,
@@ -188,7 +187,7 @@ def read_archives(manager: Remote, keyring: Keyring, name: str) -> tuple[Archive
     def read(destination: str) -> ArchiveContents | Unreadable | None:
         credentials = keyring.credentials(destination, archive_name(name), admin=True)
         try:
-            return run_on_host(manager, "ranges", name, credentials, ArchiveContents)
+            return run_on_host(manager, calls.LIST_ARCHIVE, name, credentials)
         except HostError as error:
             if isinstance(error, HostRunError) and error.failure.reason is FailureReason.MISSING:
                 return None
@@ -225,7 +224,7 @@ def upload_wal(
 
     def upload(destination: str) -> str:
         try:
-            failure = run_on_host(host, "wal", name, ArchiveRequest(destination=destination), ArchiveReport).failure
+            failure = run_on_host(host, calls.SHIP_WAL, name, ArchiveRequest(destination=destination)).failure
         except HostError as error:
             return error.first_line
         return HostRunError(host.host.name, failure).first_line if failure else ""
@@ -254,7 +253,7 @@ def read_repositories(manager: Remote, keyring: Keyring, names: Sequence[str]) -
             kinds = (SnapshotKind.CONSUL,) if name == CONSUL else (SnapshotKind.FILES, SnapshotKind.DUMP)
             credentials = keyring.credentials(destination, name, admin=True)
             try:
-                found = run_on_host(manager, "snapshots", repository_name(name), credentials, SnapshotList)
+                found = run_on_host(manager, calls.LIST_BACKUPS, repository_name(name), credentials)
                 contents[name].backups.extend(Backup(destination, s) for s in found.snapshots if s.kind in kinds)
             except HostError as error:
                 reason = error.failure.reason if isinstance(error, HostRunError) else None

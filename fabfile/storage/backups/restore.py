@@ -9,9 +9,9 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol import calls, keys
 from nexus_agents.protocol.backups import FailureReason, SnapshotKind, tag_value
-from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageResult
+from nexus_agents.protocol.restores import PendingRestore, StageRequest
 
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import sanitize_line
@@ -241,7 +241,7 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
 def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iterable[bytes]) -> None:
     name, request, file = restore.placement.name, replace(restore.request, copy_id=copy_id), BackupReader(content)
     try:
-        result = run_on_host(context.fleet[restore.host], "stage", name, request, StageResult, context.report, file)
+        result = run_on_host(context.fleet[restore.host], calls.STAGE_RESTORE, name, request, context.report, file)
     except HostRunError as error:
         if request.source is None and error.failure.reason is FailureReason.DAMAGED:
             hint = "nothing was changed; a dump must be restored from a file, not from stdin"

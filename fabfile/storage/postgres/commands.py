@@ -7,7 +7,9 @@ from dataclasses import replace
 
 from invoke.context import Context
 
+from nexus_agents.protocol import calls
 from nexus_agents.protocol.backups import FailureReason, SnapshotKind
+from nexus_agents.protocol.call_messages import InstanceCommand
 
 from ...common.errors import InputError, NexusError, RefusedError
 from ...common.formatting import quote_value, sanitize_line
@@ -24,7 +26,6 @@ from ...session.console.inputs import load_inventory, trailing_command
 from ...session.console.names import project_app, resolve_service
 from ...session.console.output import confirm, print_json, print_message
 from ...session.consul_client.application_lock import application_lock
-from ...session.facts.paths import AGENT_ZIPAPP
 from ...session.ssh.fleet import Fleet
 from ..backups.backup_file import as_backup, open_backup_for_reading
 from ..backups.commands import run_restore
@@ -50,9 +51,9 @@ def psql(c: Context, name: str = "", admin: bool = False, env: str = "", invento
         health = fetch_services_health(manager_remotes(fleet))
         database = select_database(health, name, project_app(cluster, env))
         host, instance = find_server(health, database)
-        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "exec", instance]
-        argv += [*terminal.arguments, *SERVER, "admin" if admin else "psql", *trailing_command()]
-        run_attached(terminal, fleet[host], argv, "inv status")
+        program = [*SERVER, "admin" if admin else "psql", *trailing_command()]
+        request = InstanceCommand(instance, *terminal.arguments, program)
+        run_attached(terminal, fleet[host], calls.EXEC_IN_INSTANCE, request, "inv status")
 
 
 @command(help={**_NAME_HELP, "to": "member or host that must become the leader (default: the synchronous standby)"})

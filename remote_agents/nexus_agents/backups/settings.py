@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections.abc import Sequence
+from typing import NoReturn
 
 from ..common.notify import read_token
 from ..protocol.backups import FailureReason, WorkerSettings
@@ -26,8 +28,9 @@ def load_settings() -> tuple[WorkerSettings, str]:
     return from_data(WorkerSettings, data), read_token(data["token"])
 
 
-def restart_with_limits(verb: str, volume: str) -> None:
+def restart_with_limits(arguments: Sequence[str]) -> NoReturn:
     """Replace this process with the same run in a systemd scope, which retains its stdin, stdout and stderr."""
+    verb, volume = arguments
     argv = ["systemd-run", "--quiet", "--collect", "--scope", f"--unit=nexus-backup-{verb}-{volume}-{os.getpid()}.scope"]
     argv += [f"--property={setting}" for setting in RUN_LIMITS]
     os.execvp(argv[0], [*argv, *sys.orig_argv, "--limited"])  # noqa: S606

@@ -15,6 +15,7 @@ from ..common.consul import SOCKET, Consul, ConsulError, Status
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Thread, sleep
 from ..common.stats import read_stats
+from ..common.version import version
 from ..protocol.monitoring import AgentStats, BalancerStats, OrchestratorStats, WorkerStats
 from .agent_stats import agent_samples
 from .backups import read_backup_samples
@@ -114,7 +115,7 @@ def main(settings: Mapping[str, Any], token: str) -> int:
             "scrape" (the settings of `ScrapeServer`).
     """
     consul = Consul(token, settings.get("consul", SOCKET))
-    metrics = MetricsCollector(settings, consul)
+    metrics = MetricsCollector({"version": version(), **settings}, consul)
     recorder = HistoryRecorder(consul, settings["host"], host_samples)
     Thread(target=LocalServer(settings["socket"], metrics.render).serve_forever, name="local", daemon=True).start()
     scrape = settings.get("scrape")

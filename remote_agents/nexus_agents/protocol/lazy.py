@@ -1,4 +1,4 @@
-"""Import a module of messages on first use, so that `keys` can name every type while an agent loads only its own."""
+"""Import a module of messages on first use, so that a table can name every type while an agent loads only its own."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ if TYPE_CHECKING:
     from . import application_record as application_record
     from . import archive as archive
     from . import assignments as assignments
+    from . import backup_runs as backup_runs
     from . import backups as backups
+    from . import call_messages as call_messages
     from . import capacity as capacity
     from . import delivery as delivery
     from . import dns as dns
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from . import monitoring as monitoring
     from . import network as network
     from . import ownership as ownership
+    from . import peers as peers
     from . import reports as reports
     from . import responses as responses
     from . import restores as restores

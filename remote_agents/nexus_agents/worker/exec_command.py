@@ -13,7 +13,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
@@ -37,9 +37,18 @@ from .volumes.setup_unit import render_volumes_unit
 SETTINGS_FILE = "/etc/nexus/worker.json"
 
 
-def main(argv: Sequence[str]) -> int:
-    """Run the subcommand and return the program's exit code."""
-    verb, service, size, term, *command = argv
+def exec_in_instance(argv: Sequence[str]) -> int:
+    """Run the subcommand `exec`, and return the program's exit code."""
+    return _run_command(CommandRunner.execute, argv)
+
+
+def run_one_off(argv: Sequence[str]) -> int:
+    """Run the subcommand `run`, and return the program's exit code."""
+    return _run_command(CommandRunner.run, argv)
+
+
+def _run_command(start: Callable[[CommandRunner, Sequence[str]], int], argv: Sequence[str]) -> int:
+    service, size, term, *command = argv
     settings = json.loads(Path(SETTINGS_FILE).read_text(encoding="utf-8"))
     try:
         specs = decode(Assignment, Path(settings["state"], "assignments.json").read_bytes()).services
@@ -54,7 +63,7 @@ def main(argv: Sequence[str]) -> int:
     runner = CommandRunner(spec, settings["host"], (int(rows), int(columns)) if columns else None, term)
     started_at, had_barrier = now(), has_barrier(spec.app)
     try:
-        code = runner.execute(command) if verb == "exec" else runner.run(command)
+        code = start(runner, command)
     except OSError as error:  # for example, its secrets are missing or its process has just exited
         return _fail(f"{spec.name}: {error.strerror or error}")
     if (had_barrier or has_barrier(spec.app)) and (reason := find_unsafe_reason(spec.app, started_at)):

@@ -1,7 +1,4 @@
-"""Request a route from the load balancer on this host, and print `yes` if it answers, with any status.
-
-Sent on stdin, followed by a line `main(HOST, PORT, USES_TLS, PATH)`. Nothing is written to the host.
-"""
+"""Check whether the load balancer on this host answers a request for a route, with any status."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from contextlib import closing
 TIMEOUT = 5.0  # seconds
 
 
-def answers(host: str, port: int, uses_tls: bool, path: str) -> bool:
+def main(host: str, port: int, uses_tls: bool, path: str) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     with closing(http.client.HTTPConnection(host, port)) as connection:
@@ -29,7 +26,3 @@ def answers(host: str, port: int, uses_tls: bool, path: str) -> bool:
         except (OSError, http.client.HTTPException):
             return False
     return True
-
-
-def main(host: str, port: int, uses_tls: bool, path: str) -> None:
-    print("yes" if answers(host, port, uses_tls, path) else "no")

@@ -1,14 +1,9 @@
-"""Test this host's links to its mesh peers.
-
-Sent on stdin, followed by a line `main("nexus-wg", ["10.77.2.1", …], 40.0, 0.03)`. Prints a JSON list with
-`[STATE, ENDPOINT, SECONDS]` for each peer; see `fabfile.session.network.links`. Nothing is written to the host.
-"""
+"""Test this host's links to its mesh peers, and return a `LinkTest` for each. Nothing is written to the host."""
 
 from __future__ import annotations
 
 import errno
 import fcntl
-import json
 import os
 import select
 import socket
@@ -99,23 +94,22 @@ def read_sessions(device: str) -> dict[str, tuple[str, bool]]:
     }
 
 
-def main(device: str, addresses: list[str], timeout: float, near: float) -> None:
+def main(device: str, addresses: list[str], timeout: float, near: float) -> list[dict[str, object]]:
     try:
         with socket.socket() as probe:
             reply = fcntl.ioctl(probe, 0x8921, struct.pack("16s24x", device.encode()))  # SIOCGIFMTU
         mtu = struct.unpack_from("i", reply, 16)[0]
     except OSError:
-        print(json.dumps([["no-interface", "", None]] * len(addresses)))
-        return
+        return [{"state": "no-interface"} for _ in addresses]
     answered, round_trips = ping(addresses, mtu, timeout)
     round_trips = resample(round_trips, mtu, near)
     filtered, sessions = find_filtered(list(round_trips)), read_sessions(device)
-    results = []
+    results: list[dict[str, object]] = []
     for address in addresses:
         endpoint, has_handshake = sessions.get(address.rpartition(".")[0], ("", False))
         if address in round_trips:
             state = "filtered" if address in filtered else "up"
         else:
             state = "large-packets-lost" if address in answered else "no-reply" if has_handshake else "no-handshake"
-        results.append([state, endpoint, round_trips.get(address)])
-    print(json.dumps(results))
+        results.append({"state": state, "endpoint": endpoint, "round_trip": round_trips.get(address)})
+    return results

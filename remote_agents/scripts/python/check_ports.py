@@ -1,13 +1,8 @@
-"""Check concurrently whether TCP ports are reachable from this host.
-
-Sent on stdin, followed by a line `main([("198.51.100.7", 8300), …])`. Prints a JSON list with the connection error for each
-port, or "" if it is reachable. Nothing is written to the host.
-"""
+"""Check concurrently whether TCP ports are reachable from this host."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 
 TIMEOUT = 2.0  # seconds for one connection
@@ -40,5 +35,5 @@ async def check_all(targets: list[tuple[str, int]]) -> list[str]:
     return errors
 
 
-def main(targets: list[tuple[str, int]]) -> None:
-    print(json.dumps(asyncio.run(check_all(targets))))
+def main(targets: list[tuple[str, int]]) -> list[str]:
+    return asyncio.run(check_all(targets))

@@ -1,14 +1,9 @@
-"""Inspect this host's part of the cluster network: the router's tables, the DNS server and the instances' sockets.
-
-Sent on stdin, followed by a call of `main`. Prints the JSON of `fabfile.health.routing.RoutingProbe`. Nothing is written to
-the host.
-"""
+"""Inspect this host's part of the cluster network: the router's tables, the DNS server and the instances' sockets."""
 
 from __future__ import annotations
 
 import contextlib
 import ipaddress
-import json
 import os
 import re
 import socket
@@ -83,11 +78,11 @@ def listening_ports(process: Path) -> dict[str, list[int]]:
     return ports
 
 
-def main(resolver: str, apps: dict[str, str], addresses: list[str]) -> None:
-    """`apps` has the application whose server must answer each DNS name."""
+def main(resolver: str, apps: dict[str, str], addresses: list[str]) -> dict[str, object]:
+    """Return the `RoutingProbe` for the `RoutingTargets`."""
     result: dict[str, object] = {"missing_tables": missing_tables(), "listeners": listeners(addresses)}
     try:
         result["answers"] = {name: resolve((resolver_of(app, resolver), 53), name) for name, app in apps.items()}
     except OSError as error:
         result["dns_error"] = error.strerror or str(error)
-    print(json.dumps(result))
+    return result

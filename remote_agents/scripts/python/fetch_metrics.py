@@ -1,7 +1,4 @@
-"""Print the output of this host's metrics agent. On failure, print the reason and exit with code 1.
-
-Sent on stdin, followed by a line `main(SOCKET)`. Nothing is written to the host.
-"""
+"""Print the output of this host's metrics agent. On failure, print the reason and exit with code 1."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
 """Find the databases and uploads that services have written inside their containers, and that are lost with them.
 
-Sent on stdin, followed by a line `main({"nexus-svc-web": ["/app/previews"], …})` with the container names, without a slot,
-and the directories to skip in each. Prints a JSON object with the `databases` and `uploads` of each container, or its
-`errors`. Nothing is written to the host.
+The result has a `ContainerData` for each container. Nothing is written to the host.
 
 A container is untrusted: its symlinks are not followed, and only regular files are opened.
 """
@@ -180,10 +178,10 @@ def try_inspect(container: Any, skipped: list[str]) -> dict[str, list[str]]:
         signal.alarm(0)
 
 
-def main(skipped: dict[str, list[str]]) -> None:
+def main(skipped: dict[str, list[str]]) -> dict[str, dict[str, list[str]]]:
     signal.signal(signal.SIGALRM, time_out)
     # A request would start a stopped Docker through its socket.
     is_running = subprocess.run(["systemctl", "is-active", "--quiet", "docker.service"], check=False).returncode == 0
     containers = {name[1:]: item for item in (query("/containers/json") if is_running else ()) for name in item["Names"]}
     selected = {name: skipped[prefix] for name in containers if (prefix := name.partition(".")[0]) in skipped}
-    print(json.dumps({name: try_inspect(containers[name], directories) for name, directories in selected.items()}))
+    return {name: try_inspect(containers[name], directories) for name, directories in selected.items()}

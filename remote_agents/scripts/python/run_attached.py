@@ -1,8 +1,5 @@
 """Run a program or a login shell on this host for an operator.
 
-Sent on stdin together with the agent modules that it imports, so it also works on hosts without agents. Nothing is written
-to the host.
-
 Runs as root. Arguments: ROWSxCOLUMNS|- TERM USER [PROGRAM [ARGUMENT…]]
 """
 

@@ -16,6 +16,7 @@ from fabfile.config.model.cluster import Host
 from fabfile.deploy.agent_versions import refuse_outdated, require_supported_cluster
 from fabfile.session.artifacts import agents
 from fabfile.session.facts.paths import AGENT_ZIPAPP
+from fabfile.session.ssh.execute import CommandResult
 from tests.support.refusals import refused
 
 PREVIOUS = "{}.{}.0".format(*PREVIOUS_RELEASE)
@@ -32,7 +33,9 @@ def check(directory: Path, leaving: str = "", **versions: str) -> frozenset[str]
             program = agents.build_agents(directory)
         (path := directory / name).write_bytes(gzip.decompress(program.compressed_path.read_bytes()) if version else b"(")
         result = subprocess.run([sys.executable, "-I", path, "--version"], capture_output=True, check=False)
-        remotes[name] = Mock(host=Host(name, name, ()), run=Mock(return_value=result))
+        remotes[name] = Mock(
+            host=Host(name, name, ()), run=Mock(return_value=CommandResult(result.returncode, result.stdout, ""))
+        )
         facts[name] = Mock(files={AGENT_ZIPAPP: program})
     fleet = MagicMock()
     fleet.__getitem__.side_effect = remotes.get

@@ -15,7 +15,8 @@ import pytest
 
 from fabfile.health.problems import ProblemKind
 from fabfile.health.reachability import passing_endpoints
-from fabfile.health.routing import Listeners, RoutingProbe, find_probe_problems, service_targets
+from fabfile.health.routing import find_probe_problems, service_targets
+from nexus_agents.protocol.call_messages import Listeners, RoutingProbe
 from remote_agents.scripts.python import check_routing
 from tests.support.local_servers import free_ports
 from tests.support.samples.network import SERVICE_ADDRESS

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -17,10 +17,14 @@ from shlex import quote
 
 import pytest
 
-from fabfile.common.scripts import load_python_script, load_shell_script
+from fabfile.common.scripts import load_shell_script
 from fabfile.config.model.network import LAB_RANGE, MESH_DEVICE, MESH_PORT, MeshNode, host_address, subnet_of
 from fabfile.session.network.peers import Peer, render_peers
+from fabfile.session.ssh.host_call import encode_call
 from fabfile.session.workspace.vault.mesh import with_new_keys
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import MeshPeers
+from nexus_agents.protocol.codec import decode
 from tests.support.hosts.namespace import PATH, Namespace
 
 pytestmark = pytest.mark.slow
@@ -83,9 +87,9 @@ class Machine:
 
     def link_to(self, other: Machine, timeout: float = WAIT_SECONDS) -> tuple[str, str]:
         """Return the state of the link and its current endpoint."""
-        script = f"{load_python_script('check_mesh')}\nmain({MESH_DEVICE!r}, [{other.address!r}], {timeout}, 0.03)\n"
-        [(state, endpoint, _)] = json.loads(self.namespace.run(f"{quote(sys.executable)} -I -S -", script))
-        return state, endpoint
+        command = encode_call(calls.CHECK_MESH, MeshPeers(MESH_DEVICE, [other.address], timeout, 0.03)).as_one_command()
+        [test] = decode(calls.CHECK_MESH.result(), self.namespace.run(shlex.join(command)))
+        return test.state.value, test.endpoint
 
     def saved_endpoints(self) -> list[str]:
         file = self.directory / "endpoints"

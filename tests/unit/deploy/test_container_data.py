@@ -15,8 +15,9 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.common.scripts import PROGRAMS
-from fabfile.deploy.container_data import ContainerData, container_risks, fetch_instance_risks
+from fabfile.deploy.container_data import container_risks, fetch_instance_risks
 from fabfile.storage.volumes.risk_review import accept_risks
+from nexus_agents.protocol.call_messages import ContainerData
 from tests.support.samples.workloads import DATABASE, running, sized
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the program runs only on hosts")

@@ -172,7 +172,7 @@ def follow(monkeypatch: pytest.MonkeyPatch, readings: dict[int, ServicesHealth],
     monkeypatch.setattr(
         health_wait, "fetch_services_health", lambda _: readings[max(t for t in readings if t <= sum(pauses))]
     )
-    worker = Mock(run=lambda argv, **_: Mock(stdout=f"output of {argv[-2]} {argv[-1]}\x1b[2J\n".encode()))
+    worker = Mock(run=lambda argv, *_, **__: Mock(code=0, stdout=f"output of {argv[-2]} {argv[-1]}\x1b[2J\n".encode()))
     try:
         wait_for_services(
             Mock(cluster=SIX_HOSTS, remotes={"w1": worker}, select=lambda _: []), SERVICES, ALL, updated={updated}

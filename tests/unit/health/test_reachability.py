@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
+from fabfile.common.errors import HostError
 from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.reachability import (
     Endpoint,
     _neighbours,
     describe_unreachable,
     endpoints_to_probe,
-    parse_probe_results,
+    probe_endpoints,
 )
 from fabfile.session.facts.model import UnmanagedFirewall
+from fabfile.session.ssh.execute import CommandResult
 from tests.support.samples.cluster import active, bare_facts, make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", w1="worker", lb1="loadbalancer")
@@ -65,14 +68,19 @@ def test_unreachable_or_addressless_hosts_are_not_probed() -> None:
     assert probes == {}
 
 
+def probe_one(output: bytes) -> tuple[str, ...]:
+    remote = Mock(run=Mock(return_value=CommandResult(0, output, "")))
+    return probe_endpoints(remote, [Endpoint("w1", "127.0.0.1", 1, "a test")])
+
+
 @pytest.mark.parametrize("output", [b"", b"{}", b'["", ""]', b"[null]", b'[""] more', b"[" * 100_000])
 def test_malformed_probe_results_are_rejected(output: bytes) -> None:
-    with pytest.raises((ValueError, RecursionError)):
-        parse_probe_results(output, 1)
+    with pytest.raises(HostError, match="the port probe results cannot be read"):
+        probe_one(output)
 
 
 def test_probe_result_is_escaped_and_truncated() -> None:
-    (reason,) = parse_probe_results(b'["\\u001b[2J' + b"x" * 500 + b'"]', 1)
+    (reason,) = probe_one(b'["\\u001b[2J' + b"x" * 500 + b'"]')
     assert reason.startswith("\\x1b[2Jx")
     assert len(reason) == 80
 

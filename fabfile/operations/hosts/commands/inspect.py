@@ -5,6 +5,9 @@ from __future__ import annotations
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import HostCommand
+
 from ....common.errors import InputError
 from ....common.formatting import format_seconds, pluralize
 from ....session.console.attach import AttachedTerminal, run_attached
@@ -13,7 +16,7 @@ from ....session.console.inputs import load_inventory, select_hosts, trailing_co
 from ....session.console.output import confirm, print_errors, print_message
 from ....session.console.terminal import flush_output
 from ....session.ssh.fleet import Fleet
-from ....session.ssh.parallel_command import ATTACH_PROGRAM, ParallelCommand, attached_argv
+from ....session.ssh.parallel_command import ParallelCommand
 from ..maintenance.restart import plan_restart, run_restart
 from ..views import JsonOutput, PrefixedOutput, restart_notes, summarize_failures
 
@@ -79,8 +82,8 @@ def shell(c: Context, name: str, user: str = "root", inventory_: str = "", debug
     terminal = AttachedTerminal()
     with Fleet(cluster, selected) as fleet:
         [remote] = fleet
-        argv = attached_argv(terminal.arguments, user, trailing_command())
-        run_attached(terminal, remote, argv, f"inv host.shell {remote.host.name}", preamble=ATTACH_PROGRAM)
+        request = HostCommand(*terminal.arguments, user, trailing_command())
+        run_attached(terminal, remote, calls.RUN_ON_HOST, request, f"inv host.shell {remote.host.name}")
 
 
 @command(

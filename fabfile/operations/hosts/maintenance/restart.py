@@ -11,8 +11,10 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import LinkState, LocalSocket
+
 from ....common.errors import ApplyError, HostError
-from ....common.scripts import load_python_script
 from ....config.model.cluster import Host
 from ....deploy.rollout import gates
 from ....health.primary import find_primary
@@ -22,9 +24,10 @@ from ....session.consul_client.api import Consul
 from ....session.consul_client.quorum import Quorum
 from ....session.facts.model import UnitFact
 from ....session.facts.paths import MESH_UNIT
-from ....session.network.links import LinkState, measure_links
+from ....session.network.links import measure_links
 from ....session.network.sampling import sample_links
 from ....session.ssh.fleet import Fleet, for_each_host
+from ....session.ssh.host_call import CallFailedError, call
 from ....session.ssh.queries import UNIT_START_TIMEOUT, find_unit, query_unit
 from ....session.ssh.remote import Remote
 from ....session.workspace.state import StateDirectory
@@ -203,5 +206,7 @@ class _HostRestart:
 
 def caddy_has_routes(remote: Remote) -> bool:
     """Return whether Caddy on the host has the routes from the balancer agent."""
-    text = f"{load_python_script('check_caddy_routes')}\nmain('/run/caddy/admin.sock')\n"
-    return remote.run(["python3", "-I", "-"], [text.encode()], repeat=True).stdout.strip() == b"yes"
+    try:
+        return call(remote, calls.CHECK_CADDY_ROUTES, LocalSocket("/run/caddy/admin.sock"))
+    except CallFailedError:
+        return False

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
 
-from nexus_agents.protocol.codec import decode, encode, try_decode
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import StandbyImage, StandbyUpdate
+from nexus_agents.protocol.call_rows import Call
+from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.standby import (
     ImageState,
     Progress,
@@ -20,15 +22,14 @@ from nexus_agents.protocol.standby import (
 from ....common.errors import HostError, parsing_host_data
 from ....common.formatting import Reporter, format_bytes, sanitize_line
 from ....common.scripts import load_shell_script
-from ....session.facts.paths import AGENT_ZIPAPP
-from ....session.ssh.execute import CommandLimits, CommandResult
+from ....session.ssh.execute import CommandResult
 from ....session.ssh.fleet import for_each_host
+from ....session.ssh.host_call import CallFailedError, call
 from ....session.ssh.remote import Remote
 
 RUNBOOK = "see docs/runbook/standby-errors.md"
 PACKAGE = "btrfs-progs"
 _SIZE_TIMEOUT = 3600.0  # seconds to measure a volume with millions of files
-_LIMITS = CommandLimits(idle_timeout=86400, total_timeout=math.inf)  # a copy of terabytes prints nothing
 
 
 class Storage(Enum):
@@ -125,44 +126,43 @@ def fetch_images(remotes: Iterable[Remote], app: str, volumes: Collection[str]) 
     return dict(for_each_host(list(remotes), fetch)[0])
 
 
-def run_standby(remote: Remote, verb: str, app: str, *arguments: str, report: Reporter, stdin: bytes = b"") -> Progress:
+def run_standby[Request](
+    remote: Remote, row: Call[Request, Progress], request: Request, report: Reporter, data: Iterable[bytes] = ()
+) -> Progress:
     """Run a verb of the agents' `standby` subcommand, report its progress and any old copies, and return its result.
 
     Raises:
         HostError: The subcommand failed, or the connection was lost.
     """
-    host, last = remote.host.name, Progress()
+    host = remote.host.name
 
-    def read(line: str) -> None:
-        nonlocal last
-        last = try_decode(Progress, line) or last
-        if last.sent:
-            report(f"{host}: copying to the standby: {format_bytes(last.sent)}")
-        for name in map(sanitize_line, last.retained):
+    def show(progress: Progress) -> None:
+        if progress.sent:
+            report(f"{host}: copying to the standby: {format_bytes(progress.sent)}")
+        for name in map(sanitize_line, progress.retained):
             report(f"{host}: the old copy is saved as {name}; inv volume.remove {name} deletes it")
 
-    argv = standby_argv(verb, app, *arguments)
-    require_success(remote, remote.run(argv, [stdin] if stdin else (), on_line=read, limit=_LIMITS))
-    return last
-
-
-def standby_argv(verb: str, app: str, *arguments: str) -> list[str]:
-    """Return the command line of a verb of the agents' `standby` subcommand."""
-    return ["/usr/bin/python3", "-I", "-X", "utf8", AGENT_ZIPAPP, "standby", verb, app, *arguments]
+    try:
+        return call(remote, row, request, data=data, on_event=show)
+    except CallFailedError as error:
+        raise _standby_error(host, error.ended) from error
 
 
 def require_success(remote: Remote, result: CommandResult) -> None:
     """Raise HostError if the `standby` subcommand has failed, or if the connection was lost."""
-    host = remote.host.name
+    if result.code or result.connection_lost:
+        raise _standby_error(remote.host.name, result)
+
+
+def _standby_error(host: str, result: CommandResult) -> HostError:
     if result.connection_lost:
-        raise HostError(host, "the connection was lost", "run the same command again")
-    if result.code:
-        raise HostError(host, sanitize_line(result.stderr.strip().rpartition("\n")[2]) or "failed", RUNBOOK)
+        return HostError(host, "the connection was lost", "run the same command again")
+    return HostError(host, sanitize_line(result.stderr.strip().rpartition("\n")[2]) or "failed", RUNBOOK)
 
 
 def apply_on_host(remote: Remote, app: str, record: StandbyRecord, report: Reporter) -> None:
     """Apply the record on the host immediately. The host creates its image if it needs one. Raises HostError."""
-    run_standby(remote, "apply", app, report=report, stdin=encode(record))
+    run_standby(remote, calls.STANDBY_APPLY, StandbyUpdate(app, record), report)
 
 
 def flush(remote: Remote, app: str, report: Reporter) -> Snapshot:
@@ -170,6 +170,6 @@ def flush(remote: Remote, app: str, report: Reporter) -> Snapshot:
 
     `remote` must be the active host. Raises HostError.
     """
-    if copy := run_standby(remote, "flush", app, report=report).copy:
+    if copy := run_standby(remote, calls.STANDBY_FLUSH, StandbyImage(app), report).copy:
         return copy
     raise HostError(remote.host.name, "did not report the standby's copy", RUNBOOK)

@@ -11,8 +11,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from nexus_agents.protocol import keys
-from nexus_agents.protocol.standby import StandbyRecord
+from nexus_agents.protocol import calls, keys
+from nexus_agents.protocol.call_messages import StandbyImport, StandbyVolume
+from nexus_agents.protocol.call_rows import Call
+from nexus_agents.protocol.standby import Progress, StandbyRecord
 
 from ....common.errors import HostError, NexusError, OutdatedPlanError, RefusedError
 from ....common.formatting import Reporter
@@ -29,6 +31,8 @@ from ..store import PlacementStore
 from ..users import VolumeUsers, wait_until_unused
 from .hosts import Storage, apply_on_host, fetch_images, flush, run_standby
 from .plan import StandbyPlan, StandbySettings, StandbyState, require_current_record
+
+type VolumeCall = Call[StandbyVolume, Progress]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,9 +119,13 @@ class StandbyVolumes:
         for host in dict.fromkeys(filter(None, hosts)):
             apply_on_host(self.fleet[host], self.app, record, self.report)
 
-    def run(self, host: str, verb: str, *arguments: str) -> None:
-        """Run a verb of the `standby` subcommand."""
-        run_standby(self.fleet[host], verb, self.app, *arguments, report=self.report)
+    def stage(self, host: str, name: str, directory: str = "") -> None:
+        """Prepare a new copy of a volume in the host's image: from a directory among its volumes, or an empty one."""
+        run_standby(self.fleet[host], calls.STANDBY_STAGE, StandbyImport(self.app, name, directory), self.report)
+
+    def run(self, host: str, row: VolumeCall, name: str) -> None:
+        """Make a call for one volume of the host's image."""
+        run_standby(self.fleet[host], row, StandbyVolume(self.app, name), self.report)
 
     @contextmanager
     def holding(
@@ -244,15 +252,15 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
             with volumes.holding(names, plan.active, lock) as hold:
                 commits = _stage_data(volumes, plan)
                 hold.begin_switch()
-                for verb, name in commits:
-                    volumes.run(plan.active, verb, name)
+                for commit, name in commits:
+                    volumes.run(plan.active, commit, name)
                 placements = (placement.moved_to(plan.active) for placement in hold.placements.values())
                 record = volumes.change(record, with_volumes(record, plan.volumes), placements)
             volumes.apply(record, (plan.active, *images))
 
 
-def _stage_data(volumes: StandbyVolumes, plan: StandbyPlan) -> list[tuple[str, str]]:
-    """Stage new copies of the held volumes inside or outside the image. Return the verb and volume of each commit.
+def _stage_data(volumes: StandbyVolumes, plan: StandbyPlan) -> list[tuple[VolumeCall, str]]:
+    """Stage new copies of the held volumes inside or outside the image. Return the call and volume of each commit.
 
     The host is inspected again first: its state may have changed since the plan, but cannot change during the hold.
     """
@@ -265,9 +273,9 @@ def _stage_data(volumes: StandbyVolumes, plan: StandbyPlan) -> list[tuple[str, s
         if stored.get(name) is Storage.OTHER or (name in plan.converted and name not in stored):
             raise OutdatedPlanError(f"the volume {name}")
         if stored.get(name) is not Storage.IMAGE:
-            volumes.run(host, "stage", name, *([name] if name in stored else []))
-            commits.append(("commit", name))
+            volumes.stage(host, name, name if name in stored else "")
+            commits.append((calls.STANDBY_COMMIT, name))
     for name in plan.exported:
-        volumes.run(host, "stage-export", name)
-        commits.append(("commit-export", name))
+        volumes.run(host, calls.STANDBY_STAGE_EXPORT, name)
+        commits.append((calls.STANDBY_COMMIT_EXPORT, name))
     return commits

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import SalvageStream, StandbyImage
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.salvage import FileResult, Outcome, StrandedFile
 from nexus_agents.protocol.standby import StandbyHealth
@@ -13,15 +14,14 @@ from nexus_agents.protocol.standby import StandbyHealth
 from ....common.errors import HostError, RefusedError, parsing_host_data
 from ....common.formatting import format_bytes, pluralize, sanitize_line
 from ....common.refusals import Refusal
-from ....session.ssh.execute import CommandLimits
+from ....session.ssh.host_call import stream_call
 from ....session.ssh.remote import Remote
 from ..model import VolumeSurvey
 from ..store import PlacementStore
 from ..transfer import relay
-from .hosts import require_success, run_standby, standby_argv
+from .hosts import require_success, run_standby
 from .operations import StandbyVolumes
 
-_LIMITS = CommandLimits(idle_timeout=86400, total_timeout=math.inf, max_output_bytes=0)
 _OUTCOMES = {
     Outcome.COPIED: "copied {}",
     Outcome.EXISTS: "skipped {} whose name is taken",
@@ -47,7 +47,7 @@ def source_hosts(standby: StandbyHealth, volume: str) -> list[str]:
 def fetch_stranded_files(remote: Remote, app: str, name: str) -> list[StrandedFile]:
     """Return the host's stranded files of a volume or an old copy, the newest copy's first. Raises HostError."""
     output = bytearray()
-    result = remote.run(standby_argv("salvage-list", app), on_chunk=output.extend, limit=_LIMITS)
+    result = stream_call(remote, calls.SALVAGE_LIST, StandbyImage(app), on_chunk=output.extend)
     require_success(remote, result)
     with parsing_host_data(remote.host.name, "the files of its old copies"):
         files = [decode(StrandedFile, line) for line in bytes(output).splitlines()]
@@ -90,12 +90,12 @@ def _copy(volumes: StandbyVolumes, source: Remote, active: str, files: Sequence[
     app, target, output = volumes.app, volumes.fleet[active], bytearray()
 
     def send(write: Callable[[bytes], None]) -> None:
-        argv = standby_argv("salvage-pack", app)
-        require_success(source, source.run(argv, [_encode_lines(files)], on_chunk=write, limit=_LIMITS))
+        ended = stream_call(source, calls.SALVAGE_PACK, StandbyImage(app), data=[_encode_lines(files)], on_chunk=write)
+        require_success(source, ended)
 
     def receive(chunks: Iterable[bytes]) -> None:
-        argv = standby_argv("salvage-unpack", app, str(sum(file.size for file in files)))
-        require_success(target, target.run(argv, chunks, on_chunk=output.extend, limit=_LIMITS))
+        request = SalvageStream(app, sum(file.size for file in files))
+        require_success(target, stream_call(target, calls.SALVAGE_UNPACK, request, data=chunks, on_chunk=output.extend))
 
     try:
         relay(send, receive)
@@ -103,7 +103,7 @@ def _copy(volumes: StandbyVolumes, source: Remote, active: str, files: Sequence[
         with parsing_host_data(active, "the copied files"):
             results = [decode(FileResult, line) for line in bytes(output).split(b"\n")[:-1]]
         if handled := [result.file for result in results if result.outcome is not Outcome.FAILED]:
-            run_standby(source, "salvage-forget", app, report=volumes.report, stdin=_encode_lines(handled))
+            run_standby(source, calls.SALVAGE_FORGET, StandbyImage(app), volumes.report, [_encode_lines(handled)])
     return results
 
 

@@ -6,6 +6,8 @@ import time
 from dataclasses import dataclass, replace
 from typing import override
 
+from nexus_agents.protocol import calls
+
 from ....common.errors import RefusedError
 from ....common.refusals import Refusal
 from ....config.placement.capacity import check_change_fits
@@ -47,13 +49,13 @@ class VolumeWithStandby(Volume):
     @override
     def stage(self, host: str, copy_id: str) -> None:
         if volumes := self._active_image(host):
-            volumes.run(host, "stage", self.name, f".incoming-{self.name}-{copy_id}")
+            volumes.stage(host, self.name, f".incoming-{self.name}-{copy_id}")
             run_volume_script(self.context.fleet[host], "clean", self.name)
 
     @override
     def commit(self, host: str, copy_id: str) -> None:
         if volumes := self._active_image(host):
-            volumes.run(host, "commit", self.name)
+            volumes.run(host, calls.STANDBY_COMMIT, self.name)
             # Start a new generation, so that the standby cannot take over before it has the restored data.
             record = volumes.read_record()
             volumes.apply(volumes.change(record, replace(record, retains_copies=False)), [host])
@@ -110,7 +112,7 @@ class VolumeWithStandby(Volume):
     @override
     def drop_copy(self, directory: VolumeDirectory) -> None:
         if directory.image:
-            StandbyVolumes.of(self.context, directory.image).run(directory.host, "drop", self.name)
+            StandbyVolumes.of(self.context, directory.image).run(directory.host, calls.STANDBY_DROP, self.name)
         else:
             super().drop_copy(directory)
 

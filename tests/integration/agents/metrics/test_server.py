@@ -8,8 +8,6 @@ import socket
 import socketserver
 import ssl
 import stat
-import subprocess
-import sys
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -17,10 +15,13 @@ from threading import Thread
 
 import pytest
 
-from fabfile.common.scripts import load_python_script
 from fabfile.config.model.secrets import SCRAPE_NAME
+from fabfile.session.ssh.host_call import CallFailedError, call
 from fabfile.session.workspace.vault import pki
 from nexus_agents.metrics.server import MAX_CONNECTIONS, LocalServer, ScrapeServer
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import LocalSocket
+from tests.support.hosts.local_calls import local_remote
 from tests.support.local_servers import wait
 
 AUTHORITY = pki.create_authority("test")
@@ -136,15 +137,9 @@ def test_fetch_metrics_script_reads_unix_socket(tmp_path: Path) -> None:
     server = LocalServer(str(path), lambda: "nexus 1\n" * 50_000 + "# EOF\n")
     Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o660
-    text = load_python_script("fetch_metrics")
-
-    def run(socket_path: Path) -> subprocess.CompletedProcess[str]:
-        program = f"{text}\nmain({str(socket_path)!r})\n"
-        return subprocess.run([sys.executable, "-I", "-"], input=program, capture_output=True, text=True, check=False)
-
-    assert run(path).stdout == "nexus 1\n" * 50_000 + "# EOF\n"
-    absent = run(tmp_path / "none")
-    assert (absent.returncode, absent.stdout) == (1, "")
-    assert "No such file" in absent.stderr
+    assert call(local_remote(), calls.FETCH_METRICS, LocalSocket(str(path))) == "nexus 1\n" * 50_000 + "# EOF\n"
+    with pytest.raises(CallFailedError, match="No such file") as absent:
+        call(local_remote(), calls.FETCH_METRICS, LocalSocket(str(tmp_path / "none")))
+    assert (absent.value.ended.code, absent.value.ended.stdout) == (1, b"")
     server.shutdown()
     server.server_close()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import sys
+import shlex
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -13,9 +13,11 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.resources import SCRIPTS_DIR
 from fabfile.health.routing import expected_answers
+from fabfile.session.ssh.host_call import encode_call
+from nexus_agents.protocol import calls
 from nexus_agents.protocol.applications import qualified_name
+from nexus_agents.protocol.call_messages import RoutingTargets
 from nexus_agents.protocol.network import ServiceEntry
 from nexus_agents.protocol.spec import PortMapping
 from tests.support.polling import wait_for
@@ -129,8 +131,8 @@ def test_host_network_has_a_resolver_for_each_application_also_after_a_restart(c
 def test_verify_queries_the_servers_of_the_applications_on_a_host(cluster: Cluster) -> None:
     expected = expected_answers(network_state(SERVICES).table, "h2")
     apps = {name: app for name, (app, _) in expected.items()}
-    program = (SCRIPTS_DIR / "python/check_routing.py").read_text() + f"main({RESOLVER!r}, {apps!r}, [])"
-    answers = json.loads(cluster.h2.namespace.run(f"{quote(sys.executable)} -", program))["answers"]
+    command = encode_call(calls.CHECK_ROUTING, RoutingTargets(RESOLVER, apps, [])).as_one_command()
+    answers = json.loads(cluster.h2.namespace.run(shlex.join(command)))["answers"]
     assert answers == {name: address for name, (_, address) in expected.items()}
     assert {"db.nexus.internal", "db.shop.nexus.internal", "rss.blog.nexus.internal"} <= answers.keys()
 

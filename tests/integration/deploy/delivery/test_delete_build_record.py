@@ -8,11 +8,11 @@ import sys
 import threading
 from pathlib import Path
 
-from fabfile.common.scripts import load_python_script, load_shell_script
+from fabfile.common.scripts import PROGRAMS, load_shell_script
 
 
 def test_record_is_deleted_over_an_upgraded_connection(tmp_path: Path) -> None:
-    path, script, received = str(tmp_path / "docker.sock"), load_python_script("delete_build_record"), list[bytes]()
+    path, script, received = str(tmp_path / "docker.sock"), (PROGRAMS / "delete_build_record.py").read_text(), list[bytes]()
 
     class Docker(socketserver.StreamRequestHandler):
         def handle(self) -> None:

@@ -32,6 +32,7 @@ from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.session.ssh.fleet import Fleet
 from fabfile.session.workspace.vault.service_secrets import require_secrets, set_secret
+from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
@@ -235,7 +236,7 @@ def test_pull_always_pins_tag_to_one_digest(dockers: DockerPair, monkeypatch: py
     If no host has Docker yet, the tag stays unpinned.
     """
     response = ("sha256:" + "1" * 64, "")
-    monkeypatch.setattr(registry_images, "query_registry", lambda *_: registry_images.Lookup(*response))
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: Lookup(*response))
     fields = "image: 'r.test/app:latest', pull: always"
     services, images = dockers.resolve(fields)
     pinned = f"r.test/app:latest@{response[0]}"
@@ -251,7 +252,7 @@ def test_pull_always_pins_tag_to_one_digest(dockers: DockerPair, monkeypatch: py
 
 def answer_lookups(monkeypatch: pytest.MonkeyPatch, *digests: str) -> None:
     """Make the registry return these digests, or an error for "". Any further query fails the test."""
-    answers = [registry_images.Lookup(digest, "" if digest else "no route to host") for digest in digests]
+    answers = [Lookup(digest, "" if digest else "no route to host") for digest in digests]
     monkeypatch.setattr(registry_images, "query_registry", lambda *_: answers.pop(0))
 
 
@@ -270,7 +271,7 @@ def test_containerd_store_keeps_an_image_that_its_registry_lacks(
 ) -> None:
     """That store gives every image `RepoDigests`. The registry has another image under the tag."""
     answers = {"app": NEW, f"app@{OLD}": OLD if is_in_registry else ""}
-    monkeypatch.setattr(registry_images, "query_registry", lambda *args: registry_images.Lookup(answers[args[-1]]))
+    monkeypatch.setattr(registry_images, "query_registry", lambda *args: Lookup(answers[args[-1]]))
     store_on_worker(dockers, OLD, f"app@{OLD}")
     spec = deploy(dockers, "image: app")
     assert (spec.image, spec.image_ids) == ((f"app@{NEW}", {}) if is_in_registry else ("app", {"m1": OLD}))
@@ -319,7 +320,7 @@ def test_pull_keeps_an_image_that_only_the_workers_have(dockers: DockerPair, mon
 def test_worker_pulls_the_planned_base_image_and_limits_its_cache(
     dockers: DockerPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolve_images, "query_registry", lambda *_: registry_images.Lookup(NEW))
+    monkeypatch.setattr(resolve_images, "query_registry", lambda *_: Lookup(NEW))
     (dockers.local / "no-buildx").touch()
     (dockers.local / "Dockerfile").write_text("FROM base:1\nRUN --mount=type=cache,target=/c make\n")
     [(name, build)] = dockers.resolve("build: .", pulled_at=1)[1].origins.items()

@@ -1,16 +1,18 @@
-"""Tests for scripts/python/resolve_tags.py against a fake Docker API on a Unix socket."""
+"""Tests for scripts/python/resolve_tag.py against a fake Docker API on a Unix socket."""
 
 from __future__ import annotations
 
 import json
 import socketserver
-import subprocess
-import sys
 import threading
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
-from fabfile.common.scripts import load_python_script
+import pytest
+
+from nexus_agents.protocol.call_messages import Lookup
+from nexus_agents.protocol.codec import from_data
+from remote_agents.scripts.python import resolve_tag
 
 
 class _FakeDocker(BaseHTTPRequestHandler):
@@ -27,18 +29,18 @@ class _FakeDocker(BaseHTTPRequestHandler):
     def log_message(self, *_: object) -> None: ...
 
 
-def test_each_tag_resolves_to_digest_or_error(tmp_path: Path) -> None:
+def test_each_tag_resolves_to_digest_or_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A login is sent only with its own image."""
     path = str(tmp_path / "docker.sock")
 
-    def resolve() -> object:
-        text = load_python_script("resolve_tags").replace("/run/docker.sock", path)
-        text += '\nmain([("r.test/app:1", "me"), ("r.test/app:1", "")])\n'
-        return json.loads(subprocess.check_output([sys.executable, "-I", "-"], input=text, text=True, timeout=20))
+    monkeypatch.setattr(resolve_tag, "SOCKET", path)
+
+    def resolve() -> list[Lookup]:
+        return [from_data(Lookup, resolve_tag.main("r.test/app:1", login)) for login in ("me", "")]
 
     with socketserver.ThreadingUnixStreamServer(path, _FakeDocker) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        assert resolve() == [["sha256:1", "", ["arm64"]], ["", "unauthorized", []]]
+        assert resolve() == [Lookup("sha256:1", "", ("arm64",)), Lookup(error="unauthorized")]
         server.shutdown()
     (tmp_path / "docker.sock").unlink()
     assert "Docker is unreachable" in str(resolve())

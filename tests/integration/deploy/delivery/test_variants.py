@@ -20,12 +20,12 @@ from fabfile.deploy.delivery import registry_images
 from fabfile.deploy.delivery.application_build import build_application
 from fabfile.deploy.delivery.plan import DeliveryPlan
 from fabfile.deploy.delivery.planner import plan_delivery
-from fabfile.deploy.delivery.registry_images import Lookup
 from fabfile.deploy.delivery.variants import name_version, published_variants
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.prepare_application import plan_application
 from fabfile.session.ssh.fleet import Fleet
 from nexus_agents.protocol.application_record import ApplicationRecord
+from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import ServiceSpec

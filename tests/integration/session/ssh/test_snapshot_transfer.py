@@ -13,8 +13,8 @@ from paramiko import Channel
 
 from fabfile.common.errors import HostError
 from fabfile.session.consul_client import snapshots
-from fabfile.session.ssh.execute import CommandLimits
 from fabfile.session.ssh.remote import Remote
+from nexus_agents.protocol import calls
 from tests.support.consul.api_socket import api_socket, host_root
 
 ARCHIVE = os.urandom(9 << 20)  # too large to stay in memory
@@ -52,7 +52,8 @@ def use_uplink(remote: Remote, monkeypatch: pytest.MonkeyPatch, *, is_interrupte
             yield last[len(last) // 2 :]
 
     def run_slowly(argv: list[str], stdin: Iterable[bytes], **options: Any) -> Any:
-        return run(argv, upload(stdin), on_chunk=lambda _: time.sleep(stalls.pop() if stalls else 0), **options)
+        options["on_chunk"] = lambda _: time.sleep(stalls.pop() if stalls else 0)
+        return run(argv, upload(stdin), **options)
 
     monkeypatch.setattr(remote, "run", run_slowly)
     ImpatientConsul.restored.clear()
@@ -74,7 +75,7 @@ def test_slow_upload_is_not_idle(remote: Remote, monkeypatch: pytest.MonkeyPatch
         send(channel, data)
 
     monkeypatch.setattr(Channel, "sendall", send_slowly)
-    monkeypatch.setattr(snapshots, "_RESTORE_LIMITS", CommandLimits(idle_timeout=2, total_timeout=240))
+    monkeypatch.setattr(calls.RESTORE_SNAPSHOT, "timeout", 2)
     with api_socket(ImpatientConsul):
         snapshots.restore_snapshot(remote, ARCHIVE)
 

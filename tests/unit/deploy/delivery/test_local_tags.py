@@ -8,13 +8,14 @@ import pytest
 
 from fabfile.common.errors import NexusError
 from fabfile.deploy.delivery import registry_images, tags
+from nexus_agents.protocol.call_messages import Lookup
 from tests.support.samples.plans import parse_application
 
 LOCAL, FOREIGN = (f"sha256:{digit * 64}" for digit in "12")
 
 
 def test_local_image_on_only_one_worker_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry_images, "query_registry", lambda *_: registry_images.Lookup(FOREIGN))
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: Lookup(FOREIGN))
     resolver = tags._Resolver(MagicMock(), print)
     resolver._stored = {("w1", "app:1"): tags._StoredImage(LOCAL, {"Id": LOCAL}), ("w2", "app:1"): None}
     with pytest.raises(NexusError, match="local image on w1, but not on w2"):

@@ -16,11 +16,11 @@ from fabfile.config.model.service import Published
 from fabfile.deploy.delivery import application_build, build_images, resolve_images
 from fabfile.deploy.delivery.file_contents import service_files_of
 from fabfile.deploy.delivery.planner import plan_delivery
-from fabfile.deploy.delivery.registry_images import Lookup
 from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.postgres import server_scripts
 from fabfile.storage.postgres.expand import choose_recipe, is_replaced, with_layouts, with_recipes
 from fabfile.storage.postgres.passwords import with_passwords
+from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.versions import ServiceVersions

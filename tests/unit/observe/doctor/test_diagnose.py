@@ -25,8 +25,9 @@ from fabfile.session.consul_client.unknown_credentials import CredentialKind, Un
 from fabfile.session.facts.diagnostics import ClockOffset, Disk, MaintenanceHistory
 from fabfile.session.facts.manifest import File, Manifest, Unit
 from fabfile.session.facts.model import FileFact, FirewallRulesFact, LeftoverFault, LockFact, UnmanagedFirewall
-from fabfile.session.network.links import Link, LinkState
+from fabfile.session.network.links import Link
 from fabfile.session.ssh.fleet import Fleet
+from nexus_agents.protocol.call_messages import LinkState
 from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.jobs import JobResult, PastRun

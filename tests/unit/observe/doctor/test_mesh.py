@@ -16,9 +16,10 @@ from fabfile.observe.doctor.model import AutoFix
 from fabfile.observe.doctor.views import render_link_matrix
 from fabfile.session.facts.manifest import File, Manifest
 from fabfile.session.facts.paths import MESH_UNIT, NETWORK_SCRIPT
-from fabfile.session.network.links import Link, LinkState
+from fabfile.session.network.links import Link
 from fabfile.session.network.sampling import sample_links
 from fabfile.session.workspace.vault.store import Vault
+from nexus_agents.protocol.call_messages import LinkState
 from tests.support.samples.cluster import active, bare_facts
 from tests.support.samples.diagnostics import CLUSTER, FACTS, MESH_KEYS, UNITS, make_diagnostics, with_identity, with_peers
 

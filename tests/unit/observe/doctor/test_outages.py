@@ -7,7 +7,8 @@ import pytest
 from fabfile.config.placement.outages import outage_table, predict_outages
 from fabfile.health.services import ServicesHealth
 from fabfile.observe.doctor.diagnose import diagnose
-from fabfile.session.network.links import Link, LinkState
+from fabfile.session.network.links import Link
+from nexus_agents.protocol.call_messages import LinkState
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.samples.database_health import database_health

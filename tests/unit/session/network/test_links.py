@@ -6,7 +6,8 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.session.facts.model import UnmanagedFirewall
-from fabfile.session.network.links import Link, LinkState, explain_failures
+from fabfile.session.network.links import Link, explain_failures
+from nexus_agents.protocol.call_messages import LinkState
 from tests.support.samples.cluster import bare_facts
 
 UP, NO_INTERFACE, NO_HANDSHAKE = LinkState.UP, LinkState.NO_INTERFACE, LinkState.NO_HANDSHAKE

@@ -8,9 +8,10 @@ import pytest
 
 from fabfile.chaos.operations import cluster_guarantees
 from fabfile.common.refusals import Refusal
-from fabfile.session.network.links import Link, LinkState
+from fabfile.session.network.links import Link
 from fabfile.session.network.timing import Distance, check_distances, choose_profile, distances_of
 from nexus_agents.balancer.caddy.config import build_config, encode
+from nexus_agents.protocol.call_messages import LinkState
 from nexus_agents.protocol.timing import LAN, PROFILES, WAN, TimingProfile
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER

@@ -38,7 +38,8 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     for module in (plain, standby_volume):
         monkeypatch.setattr(module, "run_volume_script", lambda _, verb, *__: steps.append(verb) or [])
     monkeypatch.setattr(StandbyVolumes, "read_record", lambda _: RECORD)
-    monkeypatch.setattr(StandbyVolumes, "run", lambda _, _host, verb, *__: steps.append(f"image {verb}"))
+    monkeypatch.setattr(StandbyVolumes, "run", lambda _, _host, row, _name: steps.append(f"image {row.usage.split()[1]}"))
+    monkeypatch.setattr(StandbyVolumes, "stage", lambda *_: steps.append("image stage"))
     monkeypatch.setattr(StandbyVolumes, "forget", lambda *_, retain: steps.append("retain" if retain else "forget"))
     for method in ("change", "apply", "warn_unless_current"):
         monkeypatch.setattr(StandbyVolumes, method, lambda *_, method=method: steps.append(method))

@@ -15,9 +15,10 @@ from fabfile.config.model.cluster import Host
 from fabfile.operations.hosts.maintenance import restart
 from fabfile.operations.hosts.maintenance.restart import plan_restart, run_restart
 from fabfile.session.facts.addresses import HostAddress
-from fabfile.session.network.links import Link, LinkState
+from fabfile.session.network.links import Link
 from fabfile.session.ssh.consul_http import HttpResponse
 from fabfile.session.ssh.execute import CommandResult
+from nexus_agents.protocol.call_messages import LinkState
 from tests.support.refusals import refused
 from tests.support.samples.cluster import make_cluster
 from tests.support.unit_timeouts import longest_restart
