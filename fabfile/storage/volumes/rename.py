@@ -59,7 +59,8 @@ def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], No
         # Plan again, because the lock was not held while the operator confirmed.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
-        if current != plan:
+        # The primary may have lifted the hold of a killed rename meanwhile.
+        if current not in (plan, replace(plan, source=context.placements.refresh(plan.source))):
             problem = f"{old}: another process has changed its placement or its services"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
         if plan.stage is RenameStage.NOT_STARTED:

@@ -23,6 +23,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Keyring
 from nexus_agents.protocol.codec import encode, to_data
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
+from nexus_agents.protocol.volumes import VolumeHold
 from tests.integration.storage.backups import test_restore
 from tests.support.cli_types import RunCli
 from tests.support.consul.real_api import Api, real_consul
@@ -141,3 +142,23 @@ def test_rename_survives_the_deploy_of_another_application(
     monkeypatch.setattr(api, "request", deploy_first)
     assert run_cli(*RENAME)[0] == 0
     assert stored(api)[keys.DESIRED_SERVICES] == to_data(desired_services(Services((service("notes"), other))))
+
+
+@needs_mounts
+def test_rename_continues_if_the_primary_lifts_the_hold_of_a_killed_one(
+    hosts: VolumeHosts, api: Api, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def place(hold: VolumeHold | None) -> None:
+        key = keys.VOLUMES.of("data")
+        api.request("PUT", f"/v1/kv/{key}", encode(replace(deployed("data")[key], hold=hold)), {})
+
+    def lift_and_check(*args: Any) -> None:
+        place(None)
+        original(*args)
+
+    place(VolumeHold(reason="renaming it", since=1, command=COMMAND, session="ended", releasable=True))
+    original = rename.require_safe_layout
+    monkeypatch.setattr(rename, "require_safe_layout", lift_and_check)
+    code, _, errors = run_cli(*RENAME)
+    assert code == 0, errors
+    assert stored(api) == to_data(deployed("notes"))
