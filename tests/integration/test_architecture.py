@@ -13,4 +13,5 @@ from tests.unit.test_architecture import AGENTS, OPERATOR, imports, name_parts, 
 def test_modules_have_no_import_cycles() -> None:
     modules = {".".join(name_parts(path)): path for path in (*sources(OPERATOR), *sources(AGENTS))}
     graph = {name: set(imports(path)) & modules.keys() for name, path in modules.items()}
+    graph["nexus_agents.protocol.lazy"] = set()  # only the type checker runs its imports
     TopologicalSorter(graph).prepare()  # raises CycleError, which names the cycle
