@@ -20,6 +20,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+from ..protocol import keys
 from ..protocol.monitoring import ConsulAccess
 from ..protocol.rows import Key
 from ..protocol.view import KvEntry, KvView
@@ -148,6 +149,9 @@ class Consul:
             timeout: Seconds to wait for each byte of a response.
             connection_status: Records the outcome of each call. A new one by default.
         """
+        # A deploy replaces the zipapp under running processes, which can then no longer import a module from it.
+        for row in keys.ROWS:
+            row.value_type()
         self.connection_status = connection_status or ConnectionStatus()
         self._token = token
         self._address = address

@@ -1,4 +1,4 @@
-"""Import a module of messages on first use, so that a table can name every type while an agent loads only its own."""
+"""Import a module of messages on first use, so that a table can name every type while a short call loads only its own."""
 
 from __future__ import annotations
 
