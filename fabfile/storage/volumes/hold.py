@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
 
-from ...common.errors import RefusedError
+from ...common.errors import NexusError, RefusedError
 from ...session.consul_client.application_lock import ApplicationLock
-from ...session.consul_client.kv import KvConflictError, KvStore, Put
+from ...session.consul_client.kv import Delete, KvConflictError, KvStore, Put
 from ...session.ssh.remote import Remote
 from .model import PERSISTENT_HOLDS, Placement
 from .store import PlacementStore
@@ -57,7 +57,18 @@ class Hold:
         for placement in (placement for name, placement in self.placements.items() if name not in skip):
             claimed = placement.claimed_by(command, self._lock.session, is_serving=is_serving and placement.host == host)
             held.append(claimed.held_on(host, placement.hold if placement.hold in PERSISTENT_HOLDS else reason, now))
-        self.write(*held)
+        try:
+            self.write(*held)
+        except BaseException:
+            with suppress(NexusError):
+                self._withdraw(held)
+            raise
+
+    def _withdraw(self, held: Iterable[Placement]) -> None:
+        """Put back the earlier placements if a failed `take` has stored `held`. The caller has changed no data yet."""
+        stored = self._store.all()
+        taken = (stored[p.name] for p in held if p.name in stored and stored[p.name].value() == p.value())
+        self._kv.transact((self._lock.fence, *(_undo(self.placements[p.name], p) for p in taken)))
 
     @contextmanager
     def lifted_afterwards(self, on_failure: Callable[[], None]) -> Iterator[None]:
@@ -104,6 +115,10 @@ class Hold:
             is_stored = all(after and after.value() == written.value() for written, after in pairs)
             if not (is_stored and any(after and after.index != written.index for written, after in pairs)):
                 raise self._conflict from error
+
+
+def _undo(before: Placement, stored: Placement) -> Put | Delete:
+    return put_placement(replace(before, index=stored.index)) if before.index else Delete(keys.VOLUMES.of(before.name))
 
 
 def put_placement(placement: Placement) -> Put:

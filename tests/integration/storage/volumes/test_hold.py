@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.common.errors import HostError
 from fabfile.common.refusals import Refusal
 from fabfile.session.consul_client.application_lock import application_lock, destroy_session
 from fabfile.session.consul_client.kv import KvStore
@@ -70,3 +71,23 @@ def test_persistent_hold_is_not_lifted(servers: list[Remote], hold: Hold) -> Non
     with hold.lifted_afterwards(on_failure=hold.lift):
         hold.make_persistent(COMMITTING_RESTORE)
     assert PlacementStore(servers).all()["data"].hold == COMMITTING_RESTORE
+
+
+@pytest.mark.parametrize("is_placed", [True, False])
+def test_hold_is_withdrawn_if_it_cannot_be_read_back(
+    servers: list[Remote], monkeypatch: pytest.MonkeyPatch, is_placed: bool
+) -> None:
+    store, name, read = PlacementStore(servers), f"placed-{is_placed}", PlacementStore.all
+    placement = store.write(Placement(name, "w1"), "w1", None) if is_placed else Placement(name, "w1")
+
+    def fail_once(_: PlacementStore) -> None:
+        monkeypatch.setattr(PlacementStore, "all", read)
+        raise HostError("m1", "the connection was lost")
+
+    with application_lock(servers, "default", "volume.test", print) as lock:
+        hold = Hold(servers, lock, [placement], placement_conflict(name))
+        monkeypatch.setattr(PlacementStore, "all", fail_once)
+        with pytest.raises(HostError):
+            hold.take("w1", command="volume.test", reason="test", is_serving=False)
+    stored = store.get(name)
+    assert (stored and stored.value()) == (placement.value() if is_placed else None)
