@@ -94,10 +94,9 @@ class Hold:
             return
         self._transact(placements)
         stored = self._store.all()
-        for placement in placements:
-            if placement.name not in stored or stored[placement.name].value() != placement.value():
-                raise self._conflict
-            self.placements[placement.name] = stored[placement.name]
+        if any(p.name not in stored or stored[p.name].value() != p.value() for p in placements):
+            raise self._conflict
+        self.placements |= {placement.name: stored[placement.name] for placement in placements}
 
     def lift(self) -> None:
         """Let the services start on the recorded host. PERSISTENT_HOLDS stay: a restore or a rename is unfinished."""
