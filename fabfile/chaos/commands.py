@@ -21,7 +21,7 @@ from ..session.console.names import resolve_service
 from ..session.console.options import parse_comma_list
 from ..session.console.output import confirm, print_errors, print_json, print_message, substitute_program_name
 from ..session.console.terminal import create_console
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from ..storage.volumes.commands import load_volume, open_context
 from . import operations, restore_drill, store, views
 from .faults.catalog import ALL_FAULTS, get_fault
@@ -84,18 +84,18 @@ def hold(c: Context, reason: str, inventory_: str = "", debug: bool = False) -> 
     """Block all drills, for all operators, until chaos.unhold. Each drill checks this before it injects a fault."""
     if not reason.strip():
         raise InputError(["REASON must not be empty: other operators will see it"], "inv chaos.hold 'a launch until Friday'")
-    with Fleet(load_inventory(inventory_)) as fleet:
+    with Session(load_inventory(inventory_), changes=True) as session:
         record_change_start("block all drills")
-        print_message(f"{store.hold_drills(fleet, reason.strip())}; to allow them again: inv chaos.unhold")
+        print_message(f"{store.hold_drills(session, reason.strip())}; to allow them again: inv chaos.unhold")
         print_message("a drill that has already injected its fault runs to completion; inv chaos.heal ends it")
 
 
 @command()
 def unhold(c: Context, inventory_: str = "", debug: bool = False) -> None:
     """Allow drills to run again."""
-    with Fleet(load_inventory(inventory_)) as fleet:
+    with Session(load_inventory(inventory_), changes=True) as session:
         record_change_start("allow drills again")
-        previous_hold = store.unhold_drills(fleet)
+        previous_hold = store.unhold_drills(session)
     print_message(f"drills are allowed again; previously: {previous_hold}" if previous_hold else "drills were not on hold")
 
 
@@ -104,9 +104,9 @@ def heal(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fal
     """Find and undo leftover faults on all hosts. This also ends a running drill. Safe to re-run."""
     cluster = load_inventory(inventory_)
     nodes = [(h.name, h.ssh) for h in cluster.hosts if is_lab_node(h.ssh)]
-    with Fleet(cluster) as fleet:
+    with Session(cluster) as session:
         record_change_start("undo leftover faults")
-        undone, errors = revert_leftover_faults(fleet, find_power_switch(nodes) if nodes else None, print_message)
+        undone, errors = revert_leftover_faults(session, find_power_switch(nodes) if nodes else None, print_message)
     if json:
         print_json({"undone": [f"{host}: {fault}" for host, fault in undone], "failed": [e.message for e in errors]})
     print_errors(*errors)
@@ -189,12 +189,12 @@ def gameday(
     schedule = select_drills(parse_comma_list("--only", only), parse_comma_list("--skip", skip), repeat)
     if each:
         schedule = repeat_per_host(schedule, _hosts_with_role(cluster, each)) * repeat
-    with Fleet(cluster) as fleet:
+    with Session(cluster, changes=not dry_run) as session:
         if dry_run:
-            preview_gameday(fleet, schedule, json)
+            preview_gameday(session, schedule, json)
             return
         confirm(f"Run {len(schedule)} drills on {cluster.name}, one after another?", yes)
-        records, page = run_gameday(fleet, schedule, not no_load)
+        records, page = run_gameday(session, schedule, not no_load)
     show_gameday(records, page, json)
     views.write_junit(junit, records)
     if code := gameday_exit_code(records):
@@ -232,7 +232,7 @@ def restore_volume(
     """
     views.check_junit_path(junit)
     cluster, name = load_volume(inventory_, name, env)
-    with open_context(cluster, f"chaos.restore-volume {name}", name) as context:
+    with open_context(cluster, f"chaos.restore-volume {name}", name, changes=True) as context:
         plans = restore_drill.prepare(context, name, host=host, destination=from_)
         if dry_run and json:
             print_json(restore_drill.combined_json([plan.json() for plan in plans]))
@@ -307,8 +307,8 @@ def _run_drill_command(fault: Fault, values: dict[str, str], options: dict[str, 
         not options["no_load"],
         _parse_positive_int("rate", "requests per second", options["rate"]) or DEFAULT_RATE,
     )
-    with Fleet(cluster) as fleet:
-        prepared = operations.prepare_drill(fleet, fault.name, request)
+    with Session(cluster, changes=not options["dry_run"]) as session:
+        prepared = operations.prepare_drill(session, fault.name, request)
         if options["dry_run"]:
             if options["json"]:
                 print_json(views.plan_json(prepared.plan))
@@ -317,7 +317,7 @@ def _run_drill_command(fault: Fault, values: dict[str, str], options: dict[str, 
             return
         views.show_plan(prepared.plan)
         confirm(f"Run this drill on {cluster.name}?", options["yes"])
-        record, page = operations.run_prepared_drill(fleet, prepared)
+        record, page = operations.run_prepared_drill(session, prepared)
     if options["json"]:
         print_json(views.record_json(record, page))
     else:

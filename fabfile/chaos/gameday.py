@@ -9,7 +9,7 @@ from pathlib import Path
 from ..common.errors import HostError, InputError, LockBusyError, NexusError, RefusedError
 from ..session.console.output import print_json, print_message, print_table
 from ..session.console.terminal import create_console
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from . import operations, views
 from .faults.schedule import ScheduledDrill
 from .limits import Verdict
@@ -24,13 +24,13 @@ from .verdict.soak import RECOVERY_COLUMNS, summarize_soak
 SETTLE_TIMEOUT = 180.0  # seconds to wait between drills for all voters to return
 
 
-def preview_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], json: bool) -> None:
+def preview_gameday(session: Session, schedule: Sequence[ScheduledDrill], json: bool) -> None:
     """Print each drill's target and guarantee, or why it would be skipped. Changes nothing."""
     rows = []
     for scheduled in schedule:
         try:
             request = DrillRequest(scheduled.target, scheduled.values)
-            plan = operations.prepare_drill(fleet, scheduled.fault, request).plan
+            plan = operations.prepare_drill(session, scheduled.fault, request).plan
             rows.append((scheduled.title, _describe_impact(plan), plan.expectation.guarantee.text))
         except (InputError, RefusedError, HostError) as error:
             rows.append((scheduled.title, "skipped", error.message))
@@ -48,7 +48,7 @@ def _describe_impact(plan: DrillPlan) -> str:
     return f"{plan.target.text}{containers}{downtime}{failovers}"
 
 
-def run_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], load: bool) -> tuple[list[DrillRecord], Path]:
+def run_gameday(session: Session, schedule: Sequence[ScheduledDrill], load: bool) -> tuple[list[DrillRecord], Path]:
     """Run the drills in order, and return their records and the path of the report.
 
     A drill that does not apply to the cluster is SKIPPED. If a drill is aborted or leaves the cluster unsteady, the
@@ -59,23 +59,23 @@ def run_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], load: bool) ->
     for number, scheduled in enumerate(schedule, 1):
         print_message(f"\n{number} of {len(schedule)}: {scheduled.title}")
         if stop_reason:
-            record = _not_run_record(fleet, scheduled, f"not run: {stop_reason}", "UNKNOWN")
+            record = _not_run_record(session, scheduled, f"not run: {stop_reason}", "UNKNOWN")
         else:
-            record = _run_scheduled(fleet, scheduled, load)
+            record = _run_scheduled(session, scheduled, load)
         records.append(record)
-        stop_reason = stop_reason or _stop_reason(fleet, record)
+        stop_reason = stop_reason or _stop_reason(session, record)
         print_message(f"{record.verdict}: {record.message}")
-    return records, files.save_gameday(operations.records_directory(fleet.cluster), records)
+    return records, files.save_gameday(operations.records_directory(session.cluster), records)
 
 
-def _run_scheduled(fleet: Fleet, scheduled: ScheduledDrill, load: bool) -> DrillRecord:
-    request, reconnects_before = DrillRequest(scheduled.target, scheduled.values, load=load), fleet.reconnect_count
+def _run_scheduled(session: Session, scheduled: ScheduledDrill, load: bool) -> DrillRecord:
+    request, reconnects_before = DrillRequest(scheduled.target, scheduled.values, load=load), session.reconnect_count
     try:
-        prepared = operations.prepare_drill(fleet, scheduled.fault, request)
+        prepared = operations.prepare_drill(session, scheduled.fault, request)
     except (InputError, RefusedError) as error:
-        return _not_run_record(fleet, scheduled, error.message)
+        return _not_run_record(session, scheduled, error.message)
     except HostError as error:
-        return _not_run_record(fleet, scheduled, error.message, "UNKNOWN", fleet.reconnect_count - reconnects_before)
+        return _not_run_record(session, scheduled, error.message, "UNKNOWN", session.reconnect_count - reconnects_before)
     if prepared.plan.unmanaged_containers:
         print_message(
             f"also stops {', '.join(prepared.plan.unmanaged_containers)}: not managed by Nexus Ops; restarted by the undo"
@@ -83,30 +83,30 @@ def _run_scheduled(fleet: Fleet, scheduled: ScheduledDrill, load: bool) -> Drill
     if prepared.plan.down_services:
         print_message(f"down during the drill: {', '.join(prepared.plan.down_services)}")
     try:
-        return operations.run_prepared_drill(fleet, prepared)[0]
+        return operations.run_prepared_drill(session, prepared)[0]
     except FaultUnsupportedError as error:
-        return _not_run_record(fleet, scheduled, error.message)
+        return _not_run_record(session, scheduled, error.message)
     except (RefusedError, HostError, LockBusyError) as error:
-        return _not_run_record(fleet, scheduled, error.message, "UNKNOWN", fleet.reconnect_count - reconnects_before)
+        return _not_run_record(session, scheduled, error.message, "UNKNOWN", session.reconnect_count - reconnects_before)
 
 
-def _stop_reason(fleet: Fleet, record: DrillRecord) -> str:
+def _stop_reason(session: Session, record: DrillRecord) -> str:
     """Return why no further drill may start, or an empty string to continue."""
     if record.verdict == "ABORTED" and not record.connection_lost:
         return f"the earlier drill {record.drill} was aborted"
     if record.verdict == "SKIPPED":
         return ""
     try:
-        problems = wait_until_settled(fleet, SETTLE_TIMEOUT)
+        problems = wait_until_settled(session, SETTLE_TIMEOUT)
     except NexusError as error:
         problems = (error.message,)
     return f"not steady {SETTLE_TIMEOUT:.0f} s after {record.drill}: {'; '.join(problems)}" if problems else ""
 
 
 def _not_run_record(
-    fleet: Fleet, scheduled: ScheduledDrill, reason: str, verdict: Verdict = "SKIPPED", reconnects: int = 0
+    session: Session, scheduled: ScheduledDrill, reason: str, verdict: Verdict = "SKIPPED", reconnects: int = 0
 ) -> DrillRecord:
-    sentence, cluster = " ".join(reason.split()), fleet.cluster.name
+    sentence, cluster = " ".join(reason.split()), session.cluster.name
     return DrillRecord(
         scheduled.fault, verdict, time.time(), scheduled.target, cluster=cluster, message=sentence, reconnects=reconnects
     )

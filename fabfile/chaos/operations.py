@@ -15,8 +15,8 @@ from ..config.model.cluster import Cluster
 from ..lab.power import find_power_switch
 from ..session.console.command import self_argv
 from ..session.console.output import print_message
+from ..session.context import Session
 from ..session.network.timing import choose_profile
-from ..session.ssh.fleet import Fleet
 from .faults.catalog import get_fault
 from .faults.guarantees import GUARANTEES, tighten_guarantees
 from .limits import DrillGuarantee, guarantee_for
@@ -38,20 +38,20 @@ class PreparedDrill:
     power: PowerSwitch | None
 
 
-def prepare_drill(fleet: Fleet, name: str, request: DrillRequest) -> PreparedDrill:
+def prepare_drill(session: Session, name: str, request: DrillRequest) -> PreparedDrill:
     """Read the cluster's state and plan the drill. Changes nothing.
 
     Raises:
         InputError: The fault, target or an argument is invalid.
         RefusedError: The drill cannot run safely on this cluster.
     """
-    fault, state = get_fault(name), read_cluster_state(fleet)
-    plan = plan_drill(fault, request, state, cluster_guarantees(fleet.cluster, state.timing))
+    fault, state = get_fault(name), read_cluster_state(session)
+    plan = plan_drill(fault, request, state, cluster_guarantees(session.cluster, state.timing))
     if not request.force:
-        refuse_container_data_loss(fleet, plan, state.services_health.workload)
+        refuse_container_data_loss(session, plan, state.services_health.workload)
     if plan.fault.stops_containers:
-        plan = replace(plan, unmanaged_containers=list_unmanaged_containers([fleet[host] for host in plan.target.hosts]))
-    return PreparedDrill(plan, _require_power_switch(plan, fleet.cluster))
+        plan = replace(plan, unmanaged_containers=list_unmanaged_containers([session[host] for host in plan.target.hosts]))
+    return PreparedDrill(plan, _require_power_switch(plan, session.cluster))
 
 
 def cluster_guarantees(cluster: Cluster, timing: TimingProfile | None = None) -> Mapping[str, DrillGuarantee]:
@@ -82,14 +82,14 @@ def _require_power_switch(plan: DrillPlan, cluster: Cluster) -> PowerSwitch | No
     return power
 
 
-def run_prepared_drill(fleet: Fleet, drill: PreparedDrill) -> tuple[DrillRecord, Path]:
+def run_prepared_drill(session: Session, drill: PreparedDrill) -> tuple[DrillRecord, Path]:
     """Run the drill with live progress on stderr, save its record, and return the record and the report's path."""
     title = f"{drill.plan.fault.name} on {drill.plan.target.text}"
     with LiveView(title, sys.stderr.isatty()) as view:
-        record = run_drill(fleet, drill.plan, drill.power, view.show_event, view.show_requests, self_argv())
+        record = run_drill(session, drill.plan, drill.power, view.show_event, view.show_requests, self_argv())
     if hint := outage_hint(record.outages):
         print_message(f"hint: {hint}")
-    return record, files.save_record(records_directory(fleet.cluster), record)
+    return record, files.save_record(records_directory(session.cluster), record)
 
 
 def records_directory(cluster: Cluster) -> Path:

@@ -104,18 +104,18 @@ def prepare(context: VolumeContext, volume: str, *, host: str = "", destination:
     Changes no volume. Raises RefusedError or InputError.
     """
     if host:
-        require_host(context.fleet.cluster, host)
-    keyring = load_keyring(context.fleet.cluster)
+        require_host(context.session.cluster, host)
+    keyring = load_keyring(context.session.cluster)
     require_placement(context.survey, volume)
-    health = fetch_services_health(context.servers)
+    health = fetch_services_health(context.session)
     if health.drill_hold:
         raise RefusedError(Refusal.DRILLS_ON_HOLD, health.drill_hold, "inv chaos.unhold")
-    policy, _ = require_scheduled(volume, fetch_policy(context.servers, volume), health.workload)
+    policy, _ = require_scheduled(volume, fetch_policy(context.session.store, volume), health.workload)
     listing = list_backups(context, keyring, volume, destination, archives=bool(policy.continuous), upload=True)
     backup = select_source(volume, replace(listing, archives={}), Newest()).source
     selected = [*newest_points(listing.archives, listing.now)[-1:], backup]
     for each in listing.unreadable:
-        context.report(f"warning: cannot read {each.label}, which may have a newer backup: {each.error}")
+        context.session.report(f"warning: cannot read {each.label}, which may have a newer backup: {each.error}")
     sources = (stored_backup(keyring, volume, backup) for backup in selected)
     return [RestoreDrill(volume, *plan_copy(context, health.workload, volume, source, host)) for source in sources]
 
@@ -130,15 +130,17 @@ def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
         own_host=plan.request.own_host,
     )
     try:
-        reported = run_on_host(context.fleet[plan.host], calls.DRILL_RESTORE, plan.volume, plan.request, context.report)
+        reported = run_on_host(
+            context.session[plan.host], calls.DRILL_RESTORE, plan.volume, plan.request, context.session.report
+        )
     except HostError as error:
         return replace(result, failure=backups.Failure(reason=FailureReason.INTERRUPTED, detail=error.reason))
     # The worker decides nothing else.
     result = replace(result, duration=reported.duration, failure=reported.failure, contents=reported.contents)
     if verdict_of(result) != "UNKNOWN":
         key = keys.DRILL_RECORDS.of(backups.repository_of(plan.volume, plan.backup.snapshot))
-        stored = context.kv_store.read(key) or backups.DrillRecord()
-        context.kv_store.put(key, stored.with_result(result))
+        stored = context.session.store.read(key) or backups.DrillRecord()
+        context.session.store.put(key, stored.with_result(result))
     return result
 
 

@@ -24,7 +24,7 @@ from ..session.console.activity import collapsed_output, print_line
 from ..session.console.command import command
 from ..session.console.inputs import load_with_services
 from ..session.console.output import print_message
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 
 _MAX_REQUESTS = 20  # per service; the load balancer may pick the same instance repeatedly
 
@@ -60,8 +60,8 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
 def _verify(cluster: Cluster) -> None:
     """Run the checks of `verify`, and count those that pass. Exit with code 1 if one fails."""
     results = []
-    with Fleet(cluster) as fleet, collapsed_output("verify") as output:
-        for check in run_checks(fleet, fetch_cluster_health(fleet)):
+    with Session(cluster) as session, collapsed_output("verify") as output:
+        for check in run_checks(session, fetch_cluster_health(session)):
             results.append(check.passed)
             output(check.line)
         if not all(results):

@@ -1,4 +1,4 @@
 """The version of Nexus Ops."""
 
 VERSION = "0.8.0.dev0"
-PREVIOUS_RELEASE = (0, 7)  # the oldest major and minor version whose clusters this release manages and upgrades
+PREVIOUS_VERSION = (0, 7)  # the oldest major and minor version whose clusters this version manages and upgrades

@@ -13,9 +13,7 @@ from invoke.exceptions import Exit
 
 from nexus_agents.protocol.network import DesiredHosts
 
-from ..session.console.output import print_message
-from ..session.consul_client.application_lock import application_lock
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from .outcome import Readings
 from .plan.model import ApplicationPlan, DeployPlan
 from .progress_views import ConsoleProgress
@@ -25,7 +23,7 @@ from .steps.step import Run
 
 
 def apply_application(
-    fleet: Fleet,
+    session: Session,
     deploy: DeployPlan,
     plan: ApplicationPlan,
     command: str,
@@ -46,10 +44,10 @@ def apply_application(
         Exit: A service did not become ready.
         NexusError: Another step failed.
     """
-    run = Run(fleet=fleet, deploy=deploy, plan=plan, progress=progress, hosts=hosts, awaited=awaited)
+    run = Run(session=session, deploy=deploy, plan=plan, progress=progress, hosts=hosts, awaited=awaited)
     _apply(run, order.BEFORE_LOCK)
     if run.plan.has_work or needs_pruning(run):
-        with application_lock(run.servers, plan.after.name, command, print_message) as run.lock:
+        with run.reachable.application_lock(plan.after.name, command) as run.lock:
             run.prunes_early = True
             _publish(run)
             try:
@@ -65,11 +63,11 @@ def apply_application(
 
 
 def publish_stopped(
-    fleet: Fleet, deploy: DeployPlan, plan: ApplicationPlan, command: str, progress: ConsoleProgress
+    session: Session, deploy: DeployPlan, plan: ApplicationPlan, command: str, progress: ConsoleProgress
 ) -> ApplicationPlan:
     """Apply the plan of an application whose services are stopped, and return it with its final digests."""
-    run = Run(fleet=fleet, deploy=deploy, plan=plan, progress=progress, is_recovery=True)
-    with application_lock(run.servers, plan.after.name, command, print_message) as run.lock:
+    run = Run(session=session, deploy=deploy, plan=plan, progress=progress, is_recovery=True)
+    with run.reachable.application_lock(plan.after.name, command) as run.lock:
         _publish(run)
     return run.plan
 

@@ -11,7 +11,7 @@ from invoke.exceptions import Exit
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
-from ..health.agent_releases import fetch_releases
+from ..session.agent_versions import fetch_versions, too_old
 from ..session.console.command import command
 from ..session.console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
 from ..session.console.options import parse_comma_list
@@ -19,17 +19,17 @@ from ..session.console.output import confirm, print_errors, print_json, print_me
 from ..session.consul_client.application_lock import destroy_session, fetch_application_holders
 from ..session.consul_client.lock import revoke_cluster_lock
 from ..session.consul_client.lock_holders import describe_cluster_lock
+from ..session.context import Session
 from ..session.facts.diagnostics import ClockOffset
 from ..session.facts.model import Facts
 from ..session.facts.paths import AGENT_ZIPAPP, STORE_DIRECTORY
-from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.fleet import for_each_host
 from ..session.ssh.queries import measure_clock_offset
 from ..session.state.cache import read_cached_state
 from ..session.state.inventory import find_undeployed_edits
 from ..session.workspace.vault.storage import enable_cache
 from ..storage.volumes.risk_review import accept_risks, describe_accepted
 from . import plan_file
-from .agent_versions import too_old
 from .data_risks import host_rollback_risks
 from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, refuse_dropped_hosts, run_deploy
 from .plan.model import DeployPlan, Observation
@@ -45,10 +45,10 @@ from .views import plan_json, show_plan
 def detect(c: Context, hosts: str = "all", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show each host's architecture, OS, memory, disk, Python and clock offset. Changes nothing."""
     cluster = load_inventory(inventory_)
-    with Fleet(cluster, select_hosts(cluster, hosts)) as fleet:
-        facts, errors = fleet.probe()
+    with Session(cluster, select_hosts(cluster, hosts)) as session:
+        facts, errors = session.probe()
         # Measured separately: a probe's timestamp is stale by the time the slowest host has answered.
-        clocks, _ = for_each_host((fleet[name] for name in facts), measure_clock_offset)
+        clocks, _ = for_each_host((session[name] for name in facts), measure_clock_offset)
     if json:
         reachable = [_fact_json(cluster.host(n), f, clocks.get(n)) for n, f in facts.items()]
         unreachable = [{"name": f.host, "reachable": False, "error": f.message, "hint": f.hint} for f in errors]
@@ -123,8 +123,8 @@ def plan(
     """Show what deploy would change, as diffs."""
     file = plan_file.plan_output_path(out) if out else None
     cluster, request = _load_request(inventory_, hosts, env, time.time() if pull else 0)
-    with Fleet(cluster) as fleet:
-        deploy_plan = prepare_deploy(fleet, request, read_only=True)
+    with Session(cluster) as session:
+        deploy_plan = prepare_deploy(session, request, read_only=True)
     if json:
         print_json(plan_json(deploy_plan, not brief))
     else:
@@ -214,11 +214,11 @@ def deploy(
 
 def _deploy_saved_plan(cluster: Cluster, request: DeployRequest, file: str, saved: SavedPlan) -> None:
     plan_file.check_cluster(saved, cluster)
-    with Fleet(cluster) as fleet:
-        current = prepare_deploy(fleet, request)
+    with Session(cluster) as session:
+        current = prepare_deploy(session, request)
         plan_file.check_plan_current(file, saved, current)
-        confirm_deploy(fleet, current, request)
-        apply_deploy(fleet, current, request)
+        confirm_deploy(session, current, request)
+        apply_deploy(session, current, request)
 
 
 @command()
@@ -239,17 +239,17 @@ def rollback(
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
     progress = create_progress()
-    with Fleet(cluster) as fleet:
-        facts, errors = probe_when_unlocked(fleet, selected, print_message, previous=True)
+    with Session(cluster) as session:
+        facts, errors = probe_when_unlocked(session, selected, previous=True)
         deploy_plan = resolve_rollback(cluster, selected, facts)
         for host in selected:
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
-        refuse_unlisted_primary(fleet, deploy_plan)
+        refuse_unlisted_primary(session, deploy_plan)
         versions: dict[str, tuple[int, int]] = {}
         for name, plan in deploy_plan.host_plans.items():
             if agents := next((change.desired for change in plan.files if change.path == AGENT_ZIPAPP), None):
-                versions |= fetch_releases([fleet[name]], STORE_DIRECTORY + agents.sha256)
+                versions |= fetch_versions([session[name]], STORE_DIRECTORY + agents.sha256)
         if outdated := too_old(versions):
             message = f"the previous agents of {min(outdated)} are too old for this cluster; nothing was changed"
             raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "fix the cause, then run inv deploy")
@@ -262,7 +262,7 @@ def rollback(
         confirm(f"Restore the previous generation on {', '.join(deploy_plan.host_plans)}{describe_accepted(risks)}?", yes)
         enable_cache(cluster.state)
         with progress.running():
-            roll_out(fleet, deploy_plan, f"host.rollback --hosts {hosts}", progress)
+            roll_out(session, deploy_plan, f"host.rollback --hosts {hosts}", progress)
     print_message(
         f"rolled back: {', '.join(deploy_plan.host_plans)} ({progress.seconds:.1f} s); the next deploy would undo this"
     )
@@ -272,14 +272,14 @@ def rollback(
 def unlock(c: Context, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Take the lock from a command that hangs, which stops it. A dead command's lock expires within a minute."""
     cluster = load_inventory(inventory_)
-    with Fleet(cluster) as fleet:
-        facts, errors = fleet.probe()
+    with Session(cluster) as session:
+        facts, errors = session.probe()
         print_errors(*errors)
-        reached = [fleet[name] for name in facts]
-        servers = [remote for remote in reached if remote.host.has_role("manager")]
+        reached = [session[name] for name in facts]
+        managers = session.via_reachable(facts).managers
         locks = {fact.lock.id: fact.lock for fact in facts.values() if fact.lock and fact.lock.expires > fact.now}
         try:
-            applications = fetch_application_holders(servers)
+            applications = fetch_application_holders(managers)
         except HostError:  # without Consul, no application lock blocks a command
             applications = []
         for line in (*map(describe_cluster_lock, locks.values()), *(held.describe() for held in applications)):
@@ -290,7 +290,7 @@ def unlock(c: Context, inventory_: str = "", yes: bool = False, debug: bool = Fa
         elif locks:
             confirm("Stop the command that holds the cluster lock?", yes)
         for held in applications:
-            destroy_session(servers, held.session)
+            destroy_session(managers, held.session)
         unlock_errors = [e for lock_id in (() if applications else locks) for e in revoke_cluster_lock(reached, lock_id)]
         print_errors(*unlock_errors)
     result = "application locks removed" if applications else "the lock ends within a minute" if locks else "no lock found"

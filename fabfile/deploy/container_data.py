@@ -14,8 +14,9 @@ from ..common.errors import HostError
 from ..common.formatting import join_truncated, sanitize_line
 from ..config.placement.capacity import Workload
 from ..session.console.activity import Activity
+from ..session.context import Session
 from ..session.facts.model import Facts
-from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.fleet import for_each_host
 from ..session.ssh.host_call import call
 from ..session.ssh.remote import Remote
 from ..storage.volumes.risks import DataRisk, RiskKind
@@ -56,7 +57,7 @@ def scales_down(old: ServiceSpec, new: ServiceSpec) -> bool:
 
 
 def fetch_container_risks(
-    fleet: Fleet,
+    session: Session,
     facts: Mapping[str, Facts],
     specs: Collection[ServiceSpec],
     assigned: Mapping[str, Collection[str]],
@@ -68,13 +69,15 @@ def fetch_container_risks(
         assigned: The hosts of each service. A failure of any other host is no risk for it.
         successors: The specs that replace them. A directory in their `tmpfs` is declared to be disposable.
     """
-    workers = [host.name for host in fleet.cluster.hosts_with_role("worker") if host.name in facts]
+    workers = [host.name for host in session.cluster.hosts_with_role("worker") if host.name in facts]
     disposable = {spec.name: [entry.partition(":")[0] for entry in spec.options.tmpfs] for spec in successors}
-    return _scan(fleet, workers, {spec.name: assigned.get(spec.name, ()) for spec in specs if _needs_scan(spec)}, disposable)
+    return _scan(
+        session, workers, {spec.name: assigned.get(spec.name, ()) for spec in specs if _needs_scan(spec)}, disposable
+    )
 
 
 def fetch_instance_risks(
-    fleet: Fleet, workload: Workload, *, service: str = "", hosts: Collection[str] | None = None
+    session: Session, workload: Workload, *, service: str = "", hosts: Collection[str] | None = None
 ) -> tuple[DataRisk, ...]:
     """Return the risks of stopping the assigned instances of one service or all, on some hosts or all.
 
@@ -86,7 +89,7 @@ def fetch_instance_risks(
         for spec in workload.assignments.get(host, {}).values():
             if service in ("", spec.name) and _needs_scan(spec):
                 assigned.setdefault(spec.name, set()).add(host)
-    return _scan(fleet, sorted(set().union(*assigned.values())), assigned, {})
+    return _scan(session, sorted(set().union(*assigned.values())), assigned, {})
 
 
 def _needs_scan(spec: ServiceSpec) -> bool:
@@ -95,15 +98,15 @@ def _needs_scan(spec: ServiceSpec) -> bool:
 
 
 def _scan(
-    fleet: Fleet, workers: Collection[str], assigned: Mapping[str, Collection[str]], disposable: Mapping[str, list[str]]
+    session: Session, workers: Collection[str], assigned: Mapping[str, Collection[str]], disposable: Mapping[str, list[str]]
 ) -> tuple[DataRisk, ...]:
     if not (services := {naming.instance_id(name): name for name in assigned}):
         return ()
     skipped = {prefix: disposable.get(name, []) for prefix, name in services.items()}
     with Activity("scanning containers for data outside their volumes"):
-        remotes = [remote for remote in fleet if remote.host.name in workers]
+        remotes = [remote for remote in session if remote.host.name in workers]
         found, errors = for_each_host(remotes, lambda remote: _find_data(remote, skipped))
-    errors += [HostError(host, f"not in {fleet.cluster.source.name}") for host in workers if host not in fleet.remotes]
+    errors += [HostError(host, f"not in {session.cluster.source.name}") for host in workers if host not in session.remotes]
     for error in errors:
         affected = (prefix for prefix, name in services.items() if error.host in assigned[name])
         found[error.host] = dict.fromkeys(affected, ContainerData(errors=(error.short_reason,)))

@@ -14,10 +14,10 @@ from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
+from ..session.consul_client.kv import KvStore
 from ..session.consul_client.published_services import read_key_trees
+from ..session.context import Session
 from ..session.facts import paths
-from ..session.ssh.fleet import Fleet
-from ..session.ssh.remote import Remote
 from ..session.state.cache import read_cached_state
 from ..session.state.inventory import find_undeployed_edits, require_deployed_hosts
 from ..session.workspace.hosts_file import HOSTS_FILE
@@ -39,18 +39,18 @@ from .plan.model import DeployPlan
 _BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)
 
 
-def _fetch_risks(servers: Iterable[Remote], change: Callable[[DataState], DataState]) -> tuple[DataRisk, ...]:
+def _fetch_risks(store: KvStore, change: Callable[[DataState], DataState]) -> tuple[DataRisk, ...]:
     """Read the cluster's state, and return the risks of replacing it with the result of `change`.
 
     Raises:
         RefusedError: No server responds.
     """
-    current = parse_data_state(_read_state(servers))
+    current = parse_data_state(_read_state(store))
     return find_data_risks(current, change(current))
 
 
-def _read_state(servers: Iterable[Remote]) -> KvView:
-    if (values := read_key_trees(servers, STATE_PREFIXES)) is None:
+def _read_state(store: KvStore) -> KvView:
+    if (values := read_key_trees(store, STATE_PREFIXES)) is None:
         raise RefusedError(Refusal.NO_LEADER, "cannot check for data risks, because no manager responds", "inv status")
     return values
 
@@ -93,13 +93,13 @@ def unlisted_host_risks(cluster: Cluster) -> tuple[DataRisk, ...]:
     return ()
 
 
-def fetch_spec_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
+def fetch_spec_risks(store: KvStore, spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
     """Return the risks of publishing another spec of one service. Raises RefusedError if no server responds."""
     writers = services.declared_writers()
-    return _fetch_risks(servers, lambda current: replace(current, specs={**current.specs, spec.name: spec}, writers=writers))
+    return _fetch_risks(store, lambda current: replace(current, specs={**current.specs, spec.name: spec}, writers=writers))
 
 
-def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: KvView) -> tuple[DataRisk, ...]:
+def fetch_restore_risks(store: KvStore, cluster: Cluster, snapshot: KvView) -> tuple[DataRisk, ...]:
     """Return the risks of restoring a snapshot with these KV values. Raises RefusedError if no server responds."""
 
     def restore(current: DataState) -> DataState:
@@ -108,31 +108,31 @@ def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: K
         backups = with_cluster(current, cluster).backups if cluster.backups else current.backups
         return replace(current, specs=specs, backups=backups)
 
-    return _fetch_risks(servers, restore)
+    return _fetch_risks(store, restore)
 
 
-def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan, values: KvView | None = None) -> None:
+def refuse_unplanned_risks(store: KvStore, plan: DeployPlan, values: KvView | None = None) -> None:
     """Raise RefusedError for risks that the plan did not show, because Consul was down or has changed since.
 
     Call it under a lock, before publishing. `values` are the KV values, if they have just been read.
     """
-    risks = _deploy_risks(plan, _read_state(servers) if values is None else values)
+    risks = _deploy_risks(plan, _read_state(store) if values is None else values)
     if unplanned := [risk for risk in risks if risk not in plan.data_risks]:
         raise risk_refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
 
 
-def refuse_pending_risks(fleet: Fleet, leaving: str = "") -> None:
+def refuse_pending_risks(session: Session, leaving: str = "") -> None:
     """Raise RefusedError now if the deploy at the end of a longer operation would be refused, leaving it half finished.
 
     The host `leaving` may be dead, so it is queried last.
     """
-    managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
+    managers = sorted(session.managers, key=lambda remote: remote.host.name == leaving)
     try:
-        risks = _fetch_risks(fleet.select(managers), partial(with_cluster, cluster=fleet.cluster))
+        risks = _fetch_risks(session.via(managers).store, partial(with_cluster, cluster=session.cluster))
     except RefusedError:  # no manager responds, and the deploy checks again
         risks = ()
     accept_risks(risks, None, yes=True)
-    refuse_undeployed_edits(fleet.cluster, leaving)
+    refuse_undeployed_edits(session.cluster, leaving)
 
 
 def host_rollback_risks(plans: Iterable[HostPlan]) -> Iterator[DataRisk]:

@@ -10,27 +10,27 @@ from nexus_agents.protocol.call_messages import InstanceRevision
 from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..session.console.output import print_message
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from ..session.ssh.host_call import CallFailedError, call
 
 _MAX_LOG_LINES, _MAX_LOG_WIDTH = 30, 300  # the worker selects fewer, but its output is not trusted
 
 
-def print_failure_log(fleet: Fleet, host: str, instance: str, revision: str) -> None:
+def print_failure_log(session: Session, host: str, instance: str, revision: str) -> None:
     """Print the lines of the revision's log that explain its failure. The worker selects them and masks secrets."""
-    print_longest_log(fleet, [(host, instance)], revision)
+    print_longest_log(session, [(host, instance)], revision)
 
 
-def print_longest_log(fleet: Fleet, instances: Iterable[tuple[str, str]], revision: str) -> None:
+def print_longest_log(session: Session, instances: Iterable[tuple[str, str]], revision: str) -> None:
     """Print the longest such log among pairs of host and instance, of which only some may have had a failing request."""
-    logs = (list(_log_lines(fleet, host, instance, revision)) for host, instance in instances if host in fleet.remotes)
+    logs = (list(_log_lines(session, host, instance, revision)) for host, instance in instances if host in session.remotes)
     for line in max(logs, key=len, default=()):
         print_message(line)
 
 
-def _log_lines(fleet: Fleet, host: str, instance: str, revision: str) -> Iterator[str]:
+def _log_lines(session: Session, host: str, instance: str, revision: str) -> Iterator[str]:
     try:
-        log = call(fleet.remotes[host], calls.FAILURE_LOG, InstanceRevision(instance, revision))
+        log = call(session.remotes[host], calls.FAILURE_LOG, InstanceRevision(instance, revision))
     except CallFailedError:
         return
     except HostError as error:

@@ -9,8 +9,9 @@ from ..common.errors import InputError, ValidationError
 from ..config.model.cluster import Cluster
 from ..config.model.service import Published, Services
 from ..session.console.output import print_warnings
+from ..session.context import Session
 from ..session.facts.model import Facts
-from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.fleet import for_each_host
 
 _LIST_MISSING = 'for path; do [ -e "$path" ] || printf "%s\\n" "$path"; done'
 # The same deploy may install the program that creates such a path, such as Docker's socket.
@@ -25,7 +26,7 @@ class MissingPaths:
     everywhere: frozenset[str] = frozenset()
 
 
-def check_host_paths(fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published) -> MissingPaths:
+def check_host_paths(session: Session, services: Services, facts: Mapping[str, Facts], published: Published) -> MissingPaths:
     """Look for the added and removed host paths on the reachable workers.
 
     Raises:
@@ -35,12 +36,12 @@ def check_host_paths(fleet: Fleet, services: Services, facts: Mapping[str, Facts
     old, new = ({(s.name, v.source) for s in specs for v in s.volumes if not v.is_named} for specs in (deployed, services))
     if not (paths := sorted({path for _, path in old ^ new})):
         return MissingPaths()
-    workers, argv = fleet.cluster.hosts_with_role("worker"), ["sh", "-c", _LIST_MISSING, "sh", *paths]
-    results, _ = for_each_host(fleet.select(h for h in workers if h.name in facts), lambda r: r.run(argv, repeat=True))
+    workers, argv = session.cluster.hosts_with_role("worker"), ["sh", "-c", _LIST_MISSING, "sh", *paths]
+    results, _ = for_each_host(session.select(h for h in workers if h.name in facts), lambda r: r.run(argv, repeat=True))
     missing = {host: result.stdout.decode("utf-8", "replace").splitlines() for host, result in results.items()}
     unprepared = {host for host in missing if facts[host].current is None or facts[host].docker != "ready"}
     certain = {h: [p for p in missing[h] if not (h in unprepared and p.startswith(_SYSTEM_DIRECTORIES))] for h in missing}
-    problems = list(_find_problems(fleet.cluster, services, certain))
+    problems = list(_find_problems(session.cluster, services, certain))
     if errors := [error.render(services.file_name) for error, is_everywhere in problems if is_everywhere]:
         raise InputError(errors, "create it there, or use a named volume, as in data:/data; nothing was changed")
     print_warnings(f"{error.render(services.file_name)}; create it, or set labels" for error, _ in problems)

@@ -23,14 +23,13 @@ from ..config.model.service import Published, Services
 from ..config.placement.capacity import Workload
 from ..config.placement.pins import PINS_SINCE
 from ..config.services.warnings import find_backup_warnings
-from ..health.agent_releases import fetch_releases
 from ..health.queries import fetch_services_health
 from ..health.url_checks import UrlFinding
+from ..session.agent_versions import fetch_versions, refuse_outdated
 from ..session.console.inputs import load_inventory
 from ..session.console.output import confirm, print_message, print_warnings
+from ..session.context import Session
 from ..session.facts.identity import read_identities
-from ..session.facts.managers import running_managers
-from ..session.ssh.fleet import Fleet
 from ..session.state.cache import read_cached_state
 from ..session.state.inventory import check_hosts_listed
 from ..session.state.operations import push_inventory
@@ -39,7 +38,6 @@ from ..session.workspace.vault.service_secrets import require_secrets
 from ..session.workspace.vault.store import Vault
 from ..storage.volumes.risk_review import accept_risks, describe_accepted, may_not_occur, show_risks
 from ..storage.volumes.risks import parse_data_state
-from .agent_versions import refuse_outdated, require_supported_cluster
 from .application_flow import apply_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
@@ -97,21 +95,21 @@ def run_deploy(cluster: Cluster, request: DeployRequest) -> None:
     accepted: Collection[str] | None = None
     while True:
         try:
-            with Fleet(cluster) as fleet:
-                plan = prepare_deploy(fleet, request)
+            with Session(cluster) as session:
+                plan = prepare_deploy(session, request)
                 if accepted:  # those that have been applied in the meantime are no longer risks
                     found = {risk.id for risk in plan.data_risks}
                     request = replace(request, accepted_risks={r for r in accepted if r in found or may_not_occur(r)})
                 accepted = request.accepted_risks
-                confirm_deploy(fleet, plan, request)
-                return apply_deploy(fleet, plan, request)
+                confirm_deploy(session, plan, request)
+                return apply_deploy(session, plan, request)
         except OutdatedPlanError as error:
             print_message(f"{error.message}; planning again")
         if not cluster.has_hosts_file:
             cluster = load_inventory(str(cluster.source))
 
 
-def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = False) -> DeployPlan:
+def prepare_deploy(session: Session, request: DeployRequest, *, read_only: bool = False) -> DeployPlan:
     """Observe the cluster and plan each flow. Changes no host, and raises NexusError if a precondition fails.
 
     Builds are slow, so they come after the checks of secrets, hosts, downloads and packages.
@@ -119,50 +117,50 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
     Args:
         read_only: Do not wait for locks, and include the notes that a deploy without changes omits.
     """
-    _require_secrets(fleet, request.services or Services())
+    _require_secrets(session, request.services or Services())
     app = None if request.services is None else request.services.app
     required = (request.hosts or ()) if request.required_hosts is None else request.required_hosts
-    observed = observe_cluster(fleet, required, print_message, app=app, read_only=read_only)
+    observed = observe_cluster(session, required, app=app, read_only=read_only)
     print_warnings(f"{error.message} (skipped)" for error in observed.unreachable)
-    outdated = require_supported_cluster(fleet, observed.facts, read_only=read_only)
+    outdated = session.check_probed_versions(observed.facts, read_only=read_only)
     hosts = application = None
     if request.hosts is not None:
-        hosts = prepare_cluster(fleet, observed, request.hosts, removed_host=request.removed_host, except_app=app)
+        hosts = prepare_cluster(session, observed, request.hosts, removed_host=request.removed_host, except_app=app)
     if request.services is not None:
         refuse_outdated(outdated - {host.name for host in request.hosts or ()})
-        application = _prepare_application(fleet, observed, request.services, hosts)
+        application = _prepare_application(session, observed, request.services, hosts)
         if awaited := application.with_members(request.awaited):
             application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
-    moves = plan_moves(fleet, hosts, published_after(hosts, observed.published), app) if hosts else ()
-    plan = DeployPlan(fleet.cluster, observed, hosts, application, moves=moves)
-    return _with_effects(fleet, with_standbys(fleet, plan) if request.plans_standbys else plan, read_only)
+    moves = plan_moves(session, hosts, published_after(hosts, observed.published), app) if hosts else ()
+    plan = DeployPlan(session.cluster, observed, hosts, application, moves=moves)
+    return _with_effects(session, with_standbys(session, plan) if request.plans_standbys else plan, read_only)
 
 
-def _require_secrets(fleet: Fleet, services: Services) -> None:
+def _require_secrets(session: Session, services: Services) -> None:
     try:
-        require_secrets(fleet.cluster, services)
+        require_secrets(session.cluster, services)
     except InputError as error:
-        state, known_hosts = fleet.cluster.state, fleet.cluster.ssh.known_hosts
-        if fleet.cluster.is_lab and known_hosts and not known_hosts.exists():  # lab.up writes it, and the demo's secret
+        state, known_hosts = session.cluster.state, session.cluster.ssh.known_hosts
+        if session.cluster.is_lab and known_hosts and not known_hosts.exists():  # lab.up writes it, and the demo's secret
             raise InputError(error.problems, "start the lab first: inv lab.up") from error
         has_pulled = any(any(state.parent.glob(f"*/{name}")) for name in (REPLICATED_FILE, PULLED_FILE))
         may_be_renamed = has_pulled and read_cached_state(state) is None
         if may_be_renamed:  # after a change of `cluster`, every secret seems to be unset
-            check_identity(fleet.cluster, fleet.probe(fleet.select(fleet.cluster.hosts_with_role("manager")))[0])
+            check_identity(session.cluster, session.probe(session.managers)[0])
         raise
 
 
 def _prepare_application(
-    fleet: Fleet, observed: Observation, services: Services, hosts: ClusterPlan | None
+    session: Session, observed: Observation, services: Services, hosts: ClusterPlan | None
 ) -> ApplicationPlan:
     """Plan against the state that the cluster flow leaves, or else against the cluster as it is."""
-    cluster, deployed = fleet.cluster, {*read_identities(observed.facts), *(hosts.host_plans if hosts else ())}
+    cluster, deployed = session.cluster, {*read_identities(observed.facts), *(hosts.host_plans if hosts else ())}
     facts = {name: fact for name, fact in observed.facts.items() if name in deployed}
-    workload = cache(partial(_fetch_workload_for_pins, fleet, observed, hosts))
+    workload = cache(partial(_fetch_workload_for_pins, session, observed, hosts))
     if hosts:
         print_warnings(unknown_state_warnings(observed, hosts))
         return prepare_application(
-            fleet, services, facts, published_after(hosts, observed.published), hosts.secrets, workload
+            session, services, facts, published_after(hosts, observed.published), hosts.secrets, workload
         )
     check_identity(cluster, facts)
     published, secrets = observed.published, Vault(cluster.state).load()
@@ -174,16 +172,16 @@ def _prepare_application(
     if has_unlisted and not cluster.has_hosts_file and load_inventory(str(cluster.source)).hosts != cluster.hosts:
         raise OutdatedPlanError("the hosts")  # they were added while this command waited for the cluster lock
     check_hosts_listed(cluster, published.hosts.hosts)
-    fleet.cluster = with_published_roles(cluster, published.hosts)
-    return prepare_application(fleet, services, facts, published, secrets, workload)
+    session.cluster = with_published_roles(cluster, published.hosts)
+    return prepare_application(session, services, facts, published, secrets, workload)
 
 
-def _fetch_workload_for_pins(fleet: Fleet, observed: Observation, hosts: ClusterPlan | None) -> Workload | None:
+def _fetch_workload_for_pins(session: Session, observed: Observation, hosts: ClusterPlan | None) -> Workload | None:
     """Return what runs where, or None if Consul is down or some agents would ignore a new hostname or list of hosts."""
     unchanged = read_identities(observed.facts).keys() - (hosts.host_plans if hosts else {}).keys()
-    if any(version < PINS_SINCE for version in fetch_releases(fleet[name] for name in unchanged).values()):
+    if any(version < PINS_SINCE for version in fetch_versions(session[name] for name in unchanged).values()):
         return None
-    return fetch_workload(fleet.select(running_managers(fleet.cluster, observed.facts)), observed)
+    return fetch_workload(session.via_running(observed.facts), observed)
 
 
 def unknown_state_warnings(observed: Observation, hosts: ClusterPlan) -> list[str]:
@@ -193,13 +191,13 @@ def unknown_state_warnings(observed: Observation, hosts: ClusterPlan) -> list[st
     return []
 
 
-def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan:
+def _with_effects(session: Session, plan: DeployPlan, read_only: bool) -> DeployPlan:
     """Add what follows from both flows together: data risks, placement and DNS records."""
     cluster, hosts, application = plan.cluster, plan.hosts, plan.application
     before = plan.observed.published or Published()
     after = published_after(hosts, before) if hosts else before
     after = with_application(after, application.after) if application else after
-    servers = fleet.select(running_managers(cluster, plan.observed.facts))
+    session = session.via_running(plan.observed.facts)
     if plan.has_changes:
         outdated = (
             application_checkout_risks(cluster, application, application.step(RecordCommit).ancestry, before)
@@ -208,22 +206,22 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         )
         plan = replace(plan, data_risks=(*find_deploy_risks(plan), *outdated))
     if application:  # the retry of a failed version replaces containers too
-        by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
+        by_host = fetch_services_health(session).workload.assignments if application.before.unreadable else {}
         assigned = parse_data_state(plan.observed.values).assigned_hosts
         replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()), assigned)
         in_containers = fetch_container_risks(
-            fleet, plan.observed.facts, list(replaced), assigned, application.after.specs.values()
+            session, plan.observed.facts, list(replaced), assigned, application.after.specs.values()
         )
         plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.risks))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
-        workload = fetch_workload(servers, plan.observed)
+        workload = fetch_workload(session, plan.observed)
         plan = replace(plan, placement_notes=check_placement(plan, after, workload, standby_plans(plan)))
         plan = replace(plan, application=application and fit_handover(application, after, workload))
     if application and (read_only or application.publishes):
         mounted = {volume for spec in application.before.specs.values() for volume in spec.pinned_volumes}
         unchanged = () if plan.backup_changes else mounted  # `doctor` reports those
         print_warnings(find_backup_warnings(application.services, cluster, before.volume_hosts, unchanged))
-    adoptions = fetch_adoptions(servers, cluster, plan.changed_hosts, after) if plan.observed.published else ()
+    adoptions = fetch_adoptions(session, cluster, plan.changed_hosts, after) if plan.observed.published else ()
     return replace(plan, record_changes=(*diff_records(cluster, before, after), *adoptions))
 
 
@@ -233,11 +231,11 @@ def refuse_dropped_hosts(plan: DeployPlan, request: DeployRequest) -> None:
         check_hosts_listed(plan.cluster, deployed.hosts, request.removed_host)
 
 
-def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None:
+def confirm_deploy(session: Session, plan: DeployPlan, request: DeployRequest) -> None:
     """Show the plan and prompt for confirmation, unless there is nothing to do. Raises RefusedError if it is declined."""
     if plan.has_changes:
         if plan.hosts:
-            refuse_unlisted_primary(fleet, plan.hosts)
+            refuse_unlisted_primary(session, plan.hosts)
         request.progress.plan(plan, diffs=not request.yes)
     elif not isinstance(request.progress, JsonProgress):
         show_risks(plan.data_risks)
@@ -256,7 +254,7 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
             confirm(f"Retry the failed version of {', '.join(application.retries)}{accepted}?", request.yes)
 
 
-def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None:
+def apply_deploy(session: Session, plan: DeployPlan, request: DeployRequest) -> None:
     """Apply a confirmed plan, and print the result.
 
     Raises:
@@ -268,24 +266,24 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
     findings: list[UrlFinding] = []
     if plan.hosts and plan.hosts.has_changes:
         with progress.running():
-            unpublished = apply_cluster(fleet, plan, plan.hosts, request.command, progress)
+            unpublished = apply_cluster(session, plan, plan.hosts, request.command, progress)
     elif plan.hosts:
         print_warnings(push_inventory(plan.cluster, plan.hosts.selected, unless_behind=True))
     if plan.hosts:
-        apply_moves(fleet, plan.hosts, plan.moves, request.command, progress)
-        apply_other_standbys(fleet, plan, progress)
+        apply_moves(session, plan.hosts, plan.moves, request.command, progress)
+        apply_other_standbys(session, plan, progress)
     if application := plan.application:
         readings = apply_application(
-            fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited
+            session, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited
         )
         findings = check_application_works(
-            fleet, application, request.awaited, has_changes=plan.has_changes, readings=readings
+            session, application, request.awaited, has_changes=plan.has_changes, readings=readings
         )
     has_failed = bool(application and any(is_failure(application, finding) for finding in findings))
     if plan.has_changes or not (application and application.affects_services):  # a retry has reported its own result
         print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")
     if application and has_failed:
-        print_time_before_release(fleet, application)
+        print_time_before_release(session, application)
         raise Exit(code=1)
 
 

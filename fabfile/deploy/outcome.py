@@ -20,7 +20,7 @@ from ..health.services import ServicesHealth
 from ..health.url_checks import STARTING_PROBLEMS, UrlFinding, UrlProblem, UrlTarget, check_urls, served_routes, url_targets
 from ..health.wait import poll_services
 from ..session.console.output import print_message
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from ..storage.postgres.logins import check_owner_logins
 from .failure_log import print_longest_log
 from .plan.dns import route_domains
@@ -47,7 +47,7 @@ class Readings:
 
 
 def check_application_works(
-    fleet: Fleet, plan: ApplicationPlan, named: Collection[str], *, has_changes: bool, readings: Readings | None = None
+    session: Session, plan: ApplicationPlan, named: Collection[str], *, has_changes: bool, readings: Readings | None = None
 ) -> list[UrlFinding]:
     """Check the services and request their URLs. Print and return the problems of the URLs.
 
@@ -62,19 +62,19 @@ def check_application_works(
     """
     if not plan.after.specs:
         return []
-    cluster, names = fleet.cluster, _checked_services(plan, named)
+    cluster, names = session.cluster, _checked_services(plan, named)
     if readings is None or time.monotonic() - readings.read_at > _MAX_READING_AGE:
         readings = Readings()
-    health = readings.health or next(poll_services(fleet))
-    check_owner_logins(fleet, health, plan.services, plan.secrets)
+    health = readings.health or next(poll_services(session))
+    check_owner_logins(session, health, plan.services, plan.secrets)
     if down := down_services(health) & names:  # it may only be restarting, and the wait explains a failure
-        wait_for_services(fleet, plan.services, down)
+        wait_for_services(session, plan.services, down)
     if has_changes and cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):
-        report_records(poll_services(fleet), cluster.dns, domains, print_message)
+        report_records(poll_services(session), cluster.dns, domains, print_message)
     if has_changes and (lines := endpoint_lines(cluster, plan.services, plan.after.routes)):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
     findings = check_urls([t for t in urls_to_check(cluster, plan, named, health) if t not in readings.working_urls])
-    findings = with_blocked_paths(fleet, plan.facts, findings)
+    findings = with_blocked_paths(session, plan.facts, findings)
     if not has_changes:
         findings = [f for f in findings if f.problem is UrlProblem.SERVER_ERROR or f.blocked_by or _is_outage(plan, f)]
     for finding in findings:
@@ -85,7 +85,7 @@ def check_application_works(
         serving = [
             (i.host, naming.instance_name(service.name, i.slot)) for i in service.instances if i.current and i.passing
         ]
-        print_longest_log(fleet, serving, service.revision)
+        print_longest_log(session, serving, service.revision)
     if any(finding.target.start_period for finding in by_service):
         print_message(f"hint: {ROUTE_CHECK_HINT}")
     return findings

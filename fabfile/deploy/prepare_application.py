@@ -19,10 +19,9 @@ from ..config.model.service_diff import diff_services
 from ..config.placement.capacity import Workload
 from ..config.placement.pins import PinInputs, with_pins
 from ..config.services.conflicts import with_domain_owners
-from ..session.console.output import print_message, print_warnings
-from ..session.facts.managers import running_managers
+from ..session.console.output import print_warnings
+from ..session.context import Session
 from ..session.facts.model import Facts
-from ..session.ssh.fleet import Fleet
 from ..storage.postgres.logins import with_password_changes
 from ..storage.postgres.operations import plan_databases
 from ..storage.postgres.plan import DatabaseChanges
@@ -45,7 +44,7 @@ from .supply import plan_docker_installs
 
 
 def prepare_application(
-    fleet: Fleet,
+    session: Session,
     services: Services,
     facts: Mapping[str, Facts],
     published: Published,
@@ -62,26 +61,29 @@ def prepare_application(
     Raises:
         NexusError: A precondition or a build fails.
     """
-    cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
-    expanded = plan_databases(fleet, with_domain_owners(services, published), facts, published, secrets)
+    cluster, hosts = session.cluster, [host for host in session.cluster.hosts if host.name in facts]
+    expanded = plan_databases(session, with_domain_owners(services, published), facts, published, secrets)
     check_application(cluster, expanded.services, facts, expanded.published)
-    missing_paths = check_host_paths(fleet, services, facts, published)
-    docker_installs = plan_docker_installs(fleet, expanded.services, hosts, facts)
+    missing_paths = check_host_paths(session, services, facts, published)
+    docker_installs = plan_docker_installs(session, expanded.services, hosts, facts)
     print_warnings(unset_argument_warnings(services))  # before the build, which may fail because of them
-    build = build_application(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
+    build = build_application(session, expanded.services, facts, expanded.published, expanded.secrets)
     pins = PinInputs(expanded.published, workload, missing_paths.by_host)
     build = replace(build, services=with_pins(build.services, pins))
-    expanded = with_password_changes(fleet, expanded, build.services)
+    expanded = with_password_changes(session, expanded, build.services)
     supply = Supply(
         docker_installs=docker_installs,
         files=plan_service_files(cluster, facts, expanded.published, expanded.secrets, build.services),
-        artifacts=plan_delivery(fleet, facts.keys(), facts, expanded.published, build),
+        artifacts=plan_delivery(session, facts.keys(), facts, expanded.published, build),
     )
     record, ancestry = describe_checkout(build.services, published.records.get(services.app, ApplicationRecord()))
     plan = plan_application(cluster, build, expanded, facts=facts, record=record, supply=supply)
     active = [service for service in services if service.name not in published.stops]
-    servers = fleet.select(running_managers(cluster, facts))
-    failed, undone = find_failed_releases(servers, active), fetch_undone_releases(servers, build.services, published)
+    session = session.via_running(facts)
+    failed, undone = (
+        find_failed_releases(session.store, active),
+        fetch_undone_releases(session.store, build.services, published),
+    )
     print_warnings(application_warnings(cluster, plan, expanded.published, time.time()))
     recovering = {name for name, stop in published.stops.items() if stop.for_recovery}  # their earlier versions are lost
     unavailable = [e for e in supply.artifacts.unavailable if e.need.is_current or e.need.service not in recovering]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
@@ -24,13 +24,12 @@ from ..config.model.versions import (
 from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
 from ..health.services_parser import KV_PREFIXES
-from ..session.consul_client.api import Consul, query_first_server
+from ..session.consul_client.api import Consul
 from ..session.consul_client.kv import KvStore, Put
 from ..session.consul_client.published_services import PUBLISHED_PREFIXES, parse_published
 from ..session.consul_client.service_files import read_files
+from ..session.context import Session
 from ..session.facts.model import Facts
-from ..session.ssh.fleet import Fleet
-from ..session.ssh.remote import Remote
 from ..session.workspace.vault.store import Vault
 from .delivery.file_plan import list_needed_files
 from .delivery.plan import Reason
@@ -72,7 +71,7 @@ class ServiceRollback:
         return sorted(name for name, spec in specs.items() if name != self.service and code_of(spec) == code)
 
 
-def save_previous_versions(servers: Iterable[Remote], specs: Mapping[str, ServiceSpec], known: KvView | None = None) -> None:
+def save_previous_versions(session: Session, specs: Mapping[str, ServiceSpec], known: KvView | None = None) -> None:
     """Save each published version that these specs are about to replace. Does nothing once they are published.
 
     A version that is not healthy is not saved, so after two bad versions in a row a rollback returns to the last good one.
@@ -101,7 +100,7 @@ def save_previous_versions(servers: Iterable[Remote], specs: Mapping[str, Servic
                 store.put(keys.PREVIOUS_VERSIONS.of(name), without_rollback_marker(good))
         return True
 
-    query_first_server(servers, save)
+    session.query(save)
 
 
 def _was_deployed_during_stop(store: KvStore, spec: ServiceSpec) -> bool:
@@ -123,9 +122,8 @@ def _version_works(service: ServiceHealth) -> bool:
     return service.is_converged or any(i.passing and i.current for i in service.instances)
 
 
-def retry_rollouts(servers: Iterable[Remote], revisions: Mapping[str, str]) -> None:
+def retry_rollouts(store: KvStore, revisions: Mapping[str, str]) -> None:
     """Make the primary try these revisions, by service, again if they have failed. Raises HostError."""
-    store = KvStore(servers)
     for name, revision in revisions.items():
         key = keys.ROLLOUTS.of(name)
         values = store.view(key)
@@ -186,7 +184,7 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
         )
 
 
-def supply_rollback(fleet: Fleet, servers: Sequence[Remote], spec: ServiceSpec, facts: Mapping[str, Facts]) -> None:
+def supply_rollback(session: Session, spec: ServiceSpec, facts: Mapping[str, Facts]) -> None:
     """Give the reachable hosts what they lack of the version. The caller holds the application's lock.
 
     A host that cannot get an image or a source only causes a warning, because the others can still run the version.
@@ -194,31 +192,31 @@ def supply_rollback(fleet: Fleet, servers: Sequence[Remote], spec: ServiceSpec, 
     Raises:
         RefusedError: No host has its image or source, or a worker cannot get its secrets or files.
     """
-    published, secrets = fetch_published(servers), Vault(fleet.cluster.state).load()
+    published, secrets = fetch_published(session.store), Vault(session.cluster.state).load()
     if not (published and published.hosts and secrets):
         raise RefusedError(Refusal.NO_LEADER, "cannot read the cluster's hosts and secrets", "inv status")
     # Without registries, because a login that was changed since the last deploy must not be handed out.
-    cluster = fleet.cluster = replace(with_published_roles(fleet.cluster, published.hosts), registries={})
+    cluster = session.cluster = replace(with_published_roles(session.cluster, published.hosts), registries={})
     deployed = {name: fact for name, fact in facts.items() if name in published.hosts.hosts}
     target = replace(published, services={spec.name: spec}, routes=(), versions=None)
-    supply = plan_published_supply(fleet, [cluster.host(name) for name in deployed], deployed, target, secrets)
+    supply = plan_published_supply(session, [cluster.host(name) for name in deployed], deployed, target, secrets)
     lost = [entry.need.artifact.title for entry in supply.artifacts.unavailable if entry.reason is Reason.NO_ORIGIN]
     # Labels that were widened since then must not spread the secrets of the earlier version.
     allowed, _ = list_needed_files(cluster, published, secrets)
     files = [(host, file) for host, missing in supply.files.missing.items() for file in missing]
-    stored = read_files(servers, {file.path for _, file in files}, secrets)
+    stored = read_files(session.store, {file.path for _, file in files}, secrets)
     lost += (f"{file.label} on {host}" for host, file in files if file.path not in stored or file.path not in allowed[host])
     if lost:
         message = f"{spec.name} cannot be rolled back automatically; missing: {', '.join(dict.fromkeys(lost))}"
         raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, _MANUAL_ROLLBACK_HINT)
     progress = create_progress()
     with progress.running():
-        supply_hosts(fleet, servers, supply, secrets, progress)
+        supply_hosts(session, supply, secrets, progress)
 
 
-def can_roll_back(servers: Iterable[Remote], name: str) -> bool:
+def can_roll_back(session: Session, name: str) -> bool:
     """Return whether a rollback would restore an older version. False if that cannot be determined."""
     try:
-        return not query_first_server(servers, lambda consul: plan_service_rollback(consul, name)).undoes_rollback
+        return not session.query(lambda consul: plan_service_rollback(consul, name)).undoes_rollback
     except NexusError:
         return False

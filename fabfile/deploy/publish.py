@@ -7,7 +7,7 @@ application was published in between.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
@@ -32,8 +32,7 @@ from ..session.consul_client.published_services import (
     parse_published,
     with_running_services,
 )
-from ..session.ssh.fleet import Fleet
-from ..session.ssh.remote import Remote
+from ..session.context import Session
 from .plan.application import check_conflicts
 from .rollout.new_managers import read_disk_states
 
@@ -60,9 +59,9 @@ class ApplicationChange:
     writes: tuple[Put | Delete, ...] = ()
 
 
-def fetch_application(servers: Sequence[Remote], name: str) -> ApplicationState:
+def fetch_application(store: KvStore, name: str) -> ApplicationState:
     """Return what an application has published. Raises HostError if no server responds."""
-    return application_in(_parse(KvStore(servers).get_prefixes(_PREFIXES)), name)
+    return application_in(_parse(store.get_prefixes(_PREFIXES)), name)
 
 
 def is_same_deploy(first: ApplicationState, second: ApplicationState) -> bool:
@@ -71,7 +70,7 @@ def is_same_deploy(first: ApplicationState, second: ApplicationState) -> bool:
 
 
 def publish_application(
-    fleet: Fleet, servers: Sequence[Remote], change: ApplicationChange, lock: ApplicationLock, known: KvView | None = None
+    session: Session, change: ApplicationChange, lock: ApplicationLock, known: KvView | None = None
 ) -> None:
     """Publish the change, and leave the other applications as they are.
 
@@ -85,7 +84,7 @@ def publish_application(
         LockLostError: This process no longer holds `lock`.
         HostError: No server accepted the transaction.
     """
-    store, name, has_tried = KvStore(servers), change.after.name, False
+    store, name, has_tried = session.store, change.after.name, False
     for _ in Attempts(_PUBLISH_TIMEOUT, _RETRY_INTERVAL):
         is_known = bool(known) and not has_tried
         values = known if known and is_known else store.get_prefixes(_PREFIXES)
@@ -100,7 +99,7 @@ def publish_application(
         table = values.get(keys.ROUTES)
         others = without_application(published, name)
         if (table is None or table.rejected) and (others.services or others.unreadable):
-            published = with_served_routes(published, _read_served_routes(fleet))
+            published = with_served_routes(published, _read_served_routes(session))
         if change.services:
             check_conflicts(change.services, published)
         indexes = {key: values.index(key) for key in values}
@@ -115,8 +114,8 @@ def _parse(values: KvView) -> Published:
     return with_running_services(parse_published(values), values)
 
 
-def _read_served_routes(fleet: Fleet) -> list[Route]:
-    states = read_disk_states(fleet.select(fleet.cluster.hosts_with_role("loadbalancer")))
+def _read_served_routes(session: Session) -> list[Route]:
+    states = read_disk_states(session.select(session.cluster.hosts_with_role("loadbalancer")))
     return [route for state in states.values() for route in state.routes]
 
 

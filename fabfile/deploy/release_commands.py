@@ -16,8 +16,7 @@ from ..config.model.service import Published, Service
 from ..session.console.output import print_message
 from ..session.consul_client.kv import KvStore, Put
 from ..session.consul_client.published_services import read_published_services
-from ..session.ssh.fleet import Fleet
-from ..session.ssh.remote import Remote
+from ..session.context import Session
 from .failure_log import print_failure_log
 
 
@@ -51,11 +50,11 @@ class _Undone:
         return self.marker.is_repaired_by(self.record)
 
 
-def fetch_failed_release_commands(servers: Sequence[Remote]) -> tuple[FailedReleaseCommand, ...]:
+def fetch_failed_release_commands(store: KvStore) -> tuple[FailedReleaseCommand, ...]:
     """Return the failed release commands of the published versions. Raises HostError if no server is reachable."""
-    published = (read_published_services(servers) or Published()).services
+    published = (read_published_services(store) or Published()).services
     revisions = {name: spec.revision for name, spec in published.items()}
-    values = KvStore(servers).get_prefix(keys.RELEASES)
+    values = store.get_prefix(keys.RELEASES)
     return tuple(
         FailedReleaseCommand(name, record.host, record.reason, record.revision, values.index(keys.RELEASES.of(name)))
         for name, record in values.all(keys.RELEASES).items()
@@ -63,21 +62,21 @@ def fetch_failed_release_commands(servers: Sequence[Remote]) -> tuple[FailedRele
     )
 
 
-def retry_failed_releases(servers: Sequence[Remote], services: Iterable[Service]) -> None:
+def retry_failed_releases(store: KvStore, services: Iterable[Service]) -> None:
     """Delete the records of these services' failed release commands, so that the primary runs them again."""
-    for failure in find_failed_releases(servers, services):
+    for failure in find_failed_releases(store, services):
         print_message(f"{failure.service}: retrying its failed release command")
-        KvStore(servers).delete(keys.RELEASES.of(failure.service), index=failure.index)
+        store.delete(keys.RELEASES.of(failure.service), index=failure.index)
 
 
-def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> None:
+def show_failed_release_commands(session: Session, services: Sequence[Service]) -> None:
     """Print an error and the last log lines for each failed release command of these services."""
-    for failure in find_failed_releases(fleet.select(fleet.cluster.hosts_with_role("manager")), services):
+    for failure in find_failed_releases(session.store, services):
         print_message(
             f"error: {failure.service}: release command failed on {failure.host}: {failure.reason}; "
             "the new version was not started"
         )
-        print_failure_log(fleet, failure.host, f"{failure.service}.release", failure.revision)
+        print_failure_log(session, failure.host, f"{failure.service}.release", failure.revision)
         print_message(f"hint: full log: inv service.logs {failure.service}")
         if failure.reason == RELEASE_TIMEOUT_REASON and any(s.image for s in services if s.name == failure.service):
             print_message(
@@ -88,32 +87,32 @@ def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> N
             print_message(f"hint: if the command needs another service, list that under depends_on of {failure.service}")
 
 
-def find_failed_releases(servers: Sequence[Remote], services: Iterable[Service]) -> tuple[FailedReleaseCommand, ...]:
+def find_failed_releases(store: KvStore, services: Iterable[Service]) -> tuple[FailedReleaseCommand, ...]:
     """Return the failed release commands of these services, or none if Consul cannot be queried."""
     names = {service.name for service in services if service.release}
     if not names:
         return ()
 
     try:
-        return tuple(failure for failure in fetch_failed_release_commands(servers) if failure.service in names)
+        return tuple(failure for failure in fetch_failed_release_commands(store) if failure.service in names)
     except HostError:  # a first deploy, or the managers are unreachable, which is reported elsewhere
         return ()
 
 
-def fetch_undone_releases(servers: Sequence[Remote], services: Iterable[Service], published: Published) -> tuple[str, ...]:
+def fetch_undone_releases(store: KvStore, services: Iterable[Service], published: Published) -> tuple[str, ...]:
     """Return the services whose release command must run again after a restore. Empty if Consul cannot be queried."""
     names = [service.name for service in services if service.release]
     # `recover` runs every release command anyway.
     if not (names := [name for name in names if not ((stop := published.stops.get(name)) and stop.for_recovery)]):
         return ()
     try:
-        undone = _read_undone(KvStore(servers), names)
+        undone = _read_undone(store, names)
     except HostError:  # a first deploy, or the managers are unreachable, which is reported elsewhere
         return ()
     return tuple(name for name, each in undone.items() if not each.is_repaired)
 
 
-def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report: Reporter) -> list[Put]:
+def plan_repeats(store: KvStore, specs: Sequence[ServiceSpec], report: Reporter) -> list[Put]:
     """Return the KV writes that make the primary run these versions' release commands again.
 
     A command that has succeeded since the restore, or is still running, is skipped. Apply the writes in the transaction that
@@ -124,7 +123,7 @@ def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report
     """
     if not specs:
         return []
-    undone = _read_undone(KvStore(servers), [spec.name for spec in specs])
+    undone = _read_undone(store, [spec.name for spec in specs])
     writes = []
     for spec in (spec for spec in specs if spec.name in undone and not undone[spec.name].is_repaired):
         key, each = keys.RELEASES.of(spec.name), undone[spec.name]
@@ -136,9 +135,8 @@ def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report
     return writes
 
 
-def forget_repaired_releases(servers: Sequence[Remote], names: Collection[str]) -> None:
+def forget_repaired_releases(store: KvStore, names: Collection[str]) -> None:
     """Delete the undone-release marker of each service whose release command has since succeeded. Raises HostError."""
-    store = KvStore(servers)
     if not names:
         return
     for name, each in _read_undone(store, names).items():

@@ -11,10 +11,10 @@ from ..config.model.cluster import Host
 from ..config.model.network import host_address
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published
+from ..session.context import Session
 from ..session.facts.model import Facts
 from ..session.facts.service_files import app_of_path
 from ..session.network.packages import install_on_host, require_available
-from ..session.ssh.fleet import Fleet
 from ..session.ssh.remote import Remote
 from .delivery.file_plan import plan_service_files
 from .delivery.images import retry_pulls
@@ -28,7 +28,7 @@ from .plan.model import Supply
 
 
 def plan_published_supply(
-    fleet: Fleet,
+    session: Session,
     hosts: Collection[Host],
     facts: Mapping[str, Facts],
     published: Published | None,
@@ -47,29 +47,28 @@ def plan_published_supply(
     if published is None:
         return Supply()
     others = replace(published, services={n: spec for n, spec in published.services.items() if spec.app != except_app})
-    docker_installs = plan_docker_installs(fleet, others.services.values(), hosts, facts)
-    files = plan_service_files(fleet.cluster, {host.name: facts[host.name] for host in hosts}, others, secrets)
+    docker_installs = plan_docker_installs(session, others.services.values(), hosts, facts)
+    files = plan_service_files(session.cluster, {host.name: facts[host.name] for host in hosts}, others, secrets)
     present = {name: frozenset(p for p in paths if app_of_path(p) != except_app) for name, paths in files.present.items()}
     return Supply(
         docker_installs=docker_installs,
         files=replace(files, present=present),
-        artifacts=plan_delivery(fleet, [host.name for host in hosts], facts, others),
+        artifacts=plan_delivery(session, [host.name for host in hosts], facts, others),
     )
 
 
 def plan_docker_installs(
-    fleet: Fleet, specs: Iterable[ServiceSpec], hosts: Collection[Host], facts: Mapping[str, Facts]
+    session: Session, specs: Iterable[ServiceSpec], hosts: Collection[Host], facts: Mapping[str, Facts]
 ) -> tuple[str, ...]:
     """Return the hosts that need Docker or a part of it. Raises InputError if one cannot install it."""
     names = checks.hosts_without_engine(specs, hosts, facts)
     checks.check_docker_installable(names, facts)
-    require_available(fleet, dict.fromkeys(names, ("docker",)))
+    require_available(session, dict.fromkeys(names, ("docker",)))
     return names
 
 
 def supply_hosts(
-    fleet: Fleet,
-    servers: Sequence[Remote],
+    session: Session,
     supply: Supply,
     secrets: Secrets,
     progress: ProgressListener,
@@ -86,14 +85,14 @@ def supply_hosts(
     Raises:
         NexusError: A host or a build failed. The other hosts keep what they have received.
     """
-    install_packages(fleet, {host: names for host, names in supply.packages.items() if host not in installed}, progress)
-    install_service_files(fleet, servers, supply.files, secrets, progress)
-    retry_pulls(fleet, supply.artifacts.pull_retries)  # after the logins are installed
-    addresses = {name: host_address(fleet.cluster.network, peer.subnet) for name, peer in secrets.mesh.items()}
-    return deliver(fleet, supply.artifacts, addresses, progress)
+    install_packages(session, {host: names for host, names in supply.packages.items() if host not in installed}, progress)
+    install_service_files(session, supply.files, secrets, progress)
+    retry_pulls(session, supply.artifacts.pull_retries)  # after the logins are installed
+    addresses = {name: host_address(session.cluster.network, peer.subnet) for name, peer in secrets.mesh.items()}
+    return deliver(session, supply.artifacts, addresses, progress)
 
 
-def install_packages(fleet: Fleet, packages: Mapping[str, Sequence[str]], progress: ProgressListener) -> None:
+def install_packages(session: Session, packages: Mapping[str, Sequence[str]], progress: ProgressListener) -> None:
     """Install packages, by host name, and record them for `destroy`. Raises MultipleErrors if any host fails."""
 
     def work(remote: Remote) -> str:
@@ -103,4 +102,4 @@ def install_packages(fleet: Fleet, packages: Mapping[str, Sequence[str]], progre
 
     if packages:
         progress.wave("packages", list(packages))
-        run_with_progress([fleet[name] for name in packages], work, progress)
+        run_with_progress([session[name] for name in packages], work, progress)

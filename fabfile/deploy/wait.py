@@ -22,13 +22,12 @@ from ..config.model.service import Service, Services, startup_allowance
 from ..config.model.versions import has_moved_tag
 from ..health import wait as health_wait
 from ..health.postgres.status import replicated_databases
-from ..health.queries import manager_remotes
 from ..health.routing import find_loopback_listeners, probe_routers
 from ..health.services import CrashDetector, ServiceHealth, ServicesHealth
 from ..session.console.activity import Activity
 from ..session.console.output import print_message
 from ..session.console.verbosity import is_verbose
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from .failure_log import print_failure_log
 from .previous_versions import can_roll_back
 from .release_commands import show_failed_release_commands
@@ -91,7 +90,7 @@ class _Observer:
 
 
 def wait_for_services(
-    fleet: Fleet,
+    session: Session,
     services: Services,
     names: set[str],
     new: Sequence[Service] = (),
@@ -117,17 +116,17 @@ def wait_for_services(
     """
     changed = [s for s in services if s.name in names]
     desired, observer = {s.name for s in changed}, _Observer(names, new, updated)
-    seconds = health_wait.SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
+    seconds = health_wait.SERVICE_READY_TIMEOUT + startup_allowance(changed, len(session.cluster.hosts_with_role("worker")))
 
-    converge = partial(_converge, fleet, names, seconds, desired, observer)
+    converge = partial(_converge, session, names, seconds, desired, observer)
     is_ready = converge()
     watched = observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)
     if is_ready and watched and not observer.failed and (remaining := observer.remaining_watch(watched)) >= 0:
         print_message(f"{', '.join(watched)}: the new version is serving; watching it for {math.ceil(remaining)} s")
         deadline = time.monotonic() + remaining
-        if during_watch and (remaining <= _FINAL_WATCH or _stays_ready(fleet, observer, deadline - _FINAL_WATCH)):
+        if during_watch and (remaining <= _FINAL_WATCH or _stays_ready(session, observer, deadline - _FINAL_WATCH)):
             during_watch(observer.health, deadline)
-        is_ready = _stays_ready(fleet, observer, deadline) or converge()
+        is_ready = _stays_ready(session, observer, deadline) or converge()
     for service in (s for s in observer.services if s.deferral_note):
         _print_wrapped(f"{service.name}: {service.deferral_note}")
     _warn_of_absent_members(observer)
@@ -145,19 +144,19 @@ def wait_for_services(
             if not service.is_converged:
                 _print_wrapped(f"error: {service.name}: the previous version is NOT ready")
         elif record:
-            _report_failed_version(fleet, service, record, next((s for s in changed if s.name == service.name), None))
+            _report_failed_version(session, service, record, next((s for s in changed if s.name == service.name), None))
         elif is_ready:
-            _report_crashes(fleet, service, observer.crashes)
+            _report_crashes(session, service, observer.crashes)
     for name, reverted in observer.ahead_of_reverts(changed).items():
         _print_wrapped(f"warning: {name} shares its code with {reverted}, but keeps the new version")
-        _print_rollback_hint(fleet, name)
+        _print_rollback_hint(session, name)
     for service in postponed:
         _print_wrapped(f"error: {service.name} was not updated: it {service.postponed_reason}")
     if postponed and not observer.failed:
         print_message("hint: fix the reverted service, or keep its previous version: inv service.rollback NAME")
     if not is_ready:
-        show_failed_release_commands(fleet, changed)
-        _report_not_ready(fleet, observer, desired)
+        show_failed_release_commands(session, changed)
+        _report_not_ready(session, observer, desired)
     raise Exit(code=1)
 
 
@@ -168,7 +167,7 @@ def _warn_of_absent_members(observer: _Observer) -> None:
             _print_wrapped(f"warning: {database.name} is missing a member: {member.reason}")
 
 
-def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], observer: _Observer) -> bool:
+def _converge(session: Session, names: set[str], seconds: float, desired: set[str], observer: _Observer) -> bool:
     """Wait and show the progress. Unless the services converge, the latest progress stays on the screen."""
     is_ready, latest = False, ""
 
@@ -183,7 +182,7 @@ def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], 
     with Activity("services") as activity:
         try:
             is_ready = health_wait.wait_until_converged(
-                fleet,
+                session,
                 names,
                 seconds,
                 report,
@@ -197,7 +196,7 @@ def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], 
     return is_ready
 
 
-def _stays_ready(fleet: Fleet, observer: _Observer, deadline: float) -> bool:
+def _stays_ready(session: Session, observer: _Observer, deadline: float) -> bool:
     """Poll the services until the monotonic time `deadline`, and return whether they are ready and none has failed.
 
     Unless a version fails first, the last poll starts at or after the deadline.
@@ -207,11 +206,11 @@ def _stays_ready(fleet: Fleet, observer: _Observer, deadline: float) -> bool:
         remaining = max(0.0, deadline - time.monotonic())
         is_last = remaining <= health_wait.POLL_INTERVAL
         time.sleep(min(remaining, health_wait.POLL_INTERVAL))
-        observer.observe(next(health_wait.poll_services(fleet)))
+        observer.observe(next(health_wait.poll_services(session)))
     return not observer.failed and all(service.is_converged for service in observer.services)
 
 
-def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout, configured: Service | None) -> None:
+def _report_failed_version(session: Session, service: ServiceHealth, record: Rollout, configured: Service | None) -> None:
     name, failure = service.name, record.failure
     _print_wrapped(
         f"error: {name}: version {record.revision} failed and was {'' if service.is_reverted else 'not '}reverted"
@@ -219,7 +218,7 @@ def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout
     if failure:
         _print_wrapped(failure.describe(), indent="  ")
         if failure.cause is not FailureCause.CANNOT_START:
-            print_failure_log(fleet, failure.host, failure.instance, record.revision)
+            print_failure_log(session, failure.host, failure.instance, record.revision)
     for line in _outcome_lines(service, record, configured):
         _print_wrapped(line)
     if failure and configured and failure.cause is FailureCause.NEVER_HEALTHY:
@@ -231,7 +230,7 @@ def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout
     else:
         print_message("hint: fix the cause and deploy again; an unchanged deploy retries this version")
     if not service.is_reverted:
-        _print_rollback_hint(fleet, name)
+        _print_rollback_hint(session, name)
 
 
 def start_hints(service: Service, status: int) -> Iterator[str]:
@@ -274,17 +273,17 @@ def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service 
             )
 
 
-def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetector) -> None:
+def _report_crashes(session: Session, service: ServiceHealth, detector: CrashDetector) -> None:
     crashed = {place: restarts for (name, place), restarts in detector.crashed.items() if name == service.name}
     for place, restarts in crashed.items():
         print_message(f"error: {service.name} on {place} crashed after it was ready: {restarts.text}")
     if instance := next((i for i in service.instances if i.place in crashed), None):
-        print_failure_log(fleet, instance.host, naming.instance_name(service.name, instance.slot), service.revision)
+        print_failure_log(session, instance.host, naming.instance_name(service.name, instance.slot), service.revision)
     if crashed:
         print_message(f"hint: the change is applied; inv service.logs {service.name} shows the cause")
 
 
-def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> None:
+def _report_not_ready(session: Session, observer: _Observer, desired: set[str]) -> None:
     """Print the services that are not ready although no rollout of theirs has failed, such as new ones."""
     health = observer.health
     grouped = {name for name, spec in health.workload.specs.items() if spec.group}
@@ -300,10 +299,10 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
             continue
         broken = [(i.host, i.slot) for i in service.instances if i.current and not (i.passing or i.host_down)]
         for host, slot in (*broken, *((host, 1) for host, _ in service.backoff_hosts))[:1]:
-            print_failure_log(fleet, host, naming.instance_name(service.name, slot), service.revision)
+            print_failure_log(session, host, naming.instance_name(service.name, slot), service.revision)
     print_message(f"hint: inv service.list; inv events; inv service.logs {not_ready[0] if len(not_ready) == 1 else 'NAME'}")
     failing = {i.host for service in pending for i in service.instances if i.check_output}
-    probes, _ = probe_routers([fleet[host] for host in sorted(failing) if host in fleet.remotes], health.network)
+    probes, _ = probe_routers([session[host] for host in sorted(failing) if host in session.remotes], health.network)
     for problem in find_loopback_listeners(health.network, probes):
         if problem.values["name"] in not_ready:
             print_message(f"hint: {problem.text}")
@@ -311,7 +310,7 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
         return
     for service in pending:
         if _may_be_the_version(service):
-            _print_rollback_hint(fleet, service.name)
+            _print_rollback_hint(session, service.name)
 
 
 def _may_be_the_version(service: ServiceHealth) -> bool:
@@ -322,8 +321,8 @@ def _may_be_the_version(service: ServiceHealth) -> bool:
     return not (service.instances and all(is_explained))
 
 
-def _print_rollback_hint(fleet: Fleet, name: str) -> None:
-    if can_roll_back(manager_remotes(fleet), name):
+def _print_rollback_hint(session: Session, name: str) -> None:
+    if can_roll_back(session, name):
         print_message(f"hint: to return to the previous version: inv service.rollback {name}")
 
 

@@ -10,9 +10,9 @@ from nexus_agents.protocol.call_messages import LocalRoute
 
 from ..common.errors import HostError
 from ..common.polling import Attempts
+from ..session.context import Session
 from ..session.facts.firewalls import blocking_firewalls
 from ..session.facts.model import Facts
-from ..session.ssh.fleet import Fleet
 from ..session.ssh.host_call import call
 from .url_checks import UrlFinding, UrlProblem, UrlTarget, is_still_unanswered
 
@@ -20,7 +20,7 @@ _DNS_PROBLEMS = (UrlProblem.NO_RECORD, UrlProblem.WRONG_RECORD)
 _SETTLE_TIME = 5.0  # seconds for the load balancer to apply a new route
 
 
-def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Sequence[UrlFinding]) -> list[UrlFinding]:
+def with_blocked_paths(session: Session, facts: Mapping[str, Facts], findings: Sequence[UrlFinding]) -> list[UrlFinding]:
     """Return the findings, with `blocked_by` set where a firewall appears to block the URL.
 
     A URL counts as blocked if it has no DNS problem, and its load balancer responds to a request from the load balancer's
@@ -36,12 +36,12 @@ def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Seque
         target = finding.target
         if not finding.is_unanswered or target in misdirected or target.balancer_host not in facts:
             return finding
-        if not _answers_on_its_host(fleet, target):
+        if not _answers_on_its_host(session, target):
             return finding
         if (key := (target.balancer, target.port)) not in blocked:
             blocked[key] = is_still_unanswered(target)  # otherwise, the application was only slow to start
-        host = fleet.cluster.host(target.balancer_host)
-        is_opened = fleet.cluster.firewall and host.firewall_coexist  # this deploy may have opened the ports
+        host = session.cluster.host(target.balancer_host)
+        is_opened = session.cluster.firewall and host.firewall_coexist  # this deploy may have opened the ports
         others = (replace(other, has_managed_rules=False) for other in facts[host.name].unmanaged_firewalls or ())
         firewalls = () if is_opened else blocking_firewalls(others)
         return replace(finding, blocked_by=firewalls) if blocked[key] else finding
@@ -49,11 +49,11 @@ def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Seque
     return [explain(finding) for finding in findings]
 
 
-def _answers_on_its_host(fleet: Fleet, target: UrlTarget) -> bool:
+def _answers_on_its_host(session: Session, target: UrlTarget) -> bool:
     route = LocalRoute(target.host, target.port, target.uses_tls, target.path)
     try:
         return any(
-            call(fleet[target.balancer_host], calls.CHECK_LOCAL_ROUTE, route)
+            call(session[target.balancer_host], calls.CHECK_LOCAL_ROUTE, route)
             for _ in Attempts(_SETTLE_TIME if target.is_new else 0, 0.5)
         )
     except HostError:

@@ -13,12 +13,12 @@ from ..session.console.command import command
 from ..session.console.inputs import load_inventory
 from ..session.console.output import confirm, print_json, print_message, substitute_program_name
 from ..session.console.verbosity import is_verbose
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from ..session.state.operations import require_state_present
 from .endpoints import route_urls
 from .history import LoggedEvent
 from .primary import fetch_events, promote_manager
-from .queries import fetch_cluster_health, fetch_routes, fetch_services_health, manager_remotes
+from .queries import fetch_cluster_health, fetch_routes, fetch_services_health
 from .status_view import print_wrapped, show_status
 from .verify import fetch_trace, history_checks, run_checks
 
@@ -26,13 +26,13 @@ from .verify import fetch_trace, history_checks, run_checks
 @command(help={"verbose": "also show every host and the Raft leader (or set NEXUS_VERBOSE=1)"})
 def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show whether the cluster is healthy, each problem with the command to run next, and the services with their URLs."""
-    with Fleet(load_inventory(inventory_)) as fleet:
-        require_state_present(fleet)
-        health = fetch_cluster_health(fleet)
+    with Session(load_inventory(inventory_)) as session:
+        require_state_present(session)
+        health = fetch_cluster_health(session)
         if json:
             print_json(health.json())
         else:
-            show_status(health, route_urls(health.cluster, fetch_routes(fleet, health.consul)), is_verbose())
+            show_status(health, route_urls(health.cluster, fetch_routes(session, health.consul)), is_verbose())
     if health.problems:
         raise Exit(code=1)
 
@@ -45,9 +45,9 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
     a rollout in which other instances keep serving.
     """
     results = []
-    with Fleet(load_inventory(inventory_)) as fleet:
-        require_state_present(fleet)
-        for check in history_checks(fetch_trace(fleet)) if history else run_checks(fleet, fetch_cluster_health(fleet)):
+    with Session(load_inventory(inventory_)) as session:
+        require_state_present(session)
+        for check in history_checks(fetch_trace(session)) if history else run_checks(session, fetch_cluster_health(session)):
             results.append(check)
             if not json:
                 print_wrapped(check.label, check.text)
@@ -67,13 +67,13 @@ def promote(c: Context, host: str, inventory_: str = "", yes: bool = False, debu
     if host not in names:
         message = f"{host} is not a manager of {cluster.name} (managers: {', '.join(names)})"
         raise InputError([message], f"inv host.promote {names[0]}")
-    with Fleet(cluster) as fleet:
-        health = fetch_services_health(manager_remotes(fleet))
+    with Session(cluster, changes=True) as session:
+        health = fetch_services_health(session)
         if health.primary == host:
             print_message(f"{host} is already the primary (epoch {health.epoch})")
             return
         confirm(f"Make {host} the primary of {cluster.name} (current primary: {health.primary or 'none'})?", yes)
-        epoch, seconds = promote_manager(fleet, host)
+        epoch, seconds = promote_manager(session, host)
     print_message(f"{host} is primary, epoch {epoch} ({seconds:.1f} s)")
 
 
@@ -82,14 +82,14 @@ def events(
     c: Context, follow: bool = False, lines: int = 50, json: bool = False, inventory_: str = "", debug: bool = False
 ) -> None:
     """Show the event log, oldest first: elections, placements, moves and scaling."""
-    with Fleet(load_inventory(inventory_)) as fleet:
-        require_state_present(fleet)
-        recorded = list(fetch_events(fleet, forever=False))
+    with Session(load_inventory(inventory_)) as session:
+        require_state_present(session)
+        recorded = list(fetch_events(session, forever=False))
         for event in recorded[-lines:] if lines else recorded:
             _print_event(event, json)
         if follow:
             last_order = max((e.order for e in recorded), default=0)
-            for event in fetch_events(fleet, forever=True):
+            for event in fetch_events(session, forever=True):
                 if event.order > last_order:
                     _print_event(event, json)
 

@@ -48,7 +48,7 @@ class ConsulStatus:
         members: Whether each member is alive, by node name.
         unmanaged_services: (passing, total) instances of each service that Nexus Ops does not manage.
         acl_drift: One line for each missing or modified ACL policy or token.
-        other_release: The cluster's release, such as `0.4`, if the ACLs differ and it is not this toolkit's.
+        other_version: The cluster's version, such as `0.4`, if the ACLs differ and it is not this toolkit's.
         node_id_conflicts: (the agent's node ID, the ID in the catalog) by node name, if the two differ.
         backups: None if backups are not enabled.
         gaps: The artifacts that hosts lack.
@@ -64,7 +64,7 @@ class ConsulStatus:
     node_id_conflicts: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     backups: BackupHealth | None = None
     gaps: tuple[Gap, ...] = ()
-    other_release: str = ""
+    other_version: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,14 +311,14 @@ def _missing_backup_notes(consul: ConsulStatus) -> Iterator[str]:
 
 
 def _release_notes(consul: ConsulStatus) -> Iterator[Problem]:
-    if consul.other_release:
-        text = f"the cluster runs Nexus Ops {consul.other_release}, so {VERSION} cannot check its ACL policies"
+    if consul.other_version:
+        text = f"the cluster runs Nexus Ops {consul.other_version}, so {VERSION} cannot check its ACL policies"
         yield Problem(ProblemKind.OTHER, {"what": text}, hint="inv help guides/upgrade")
 
 
 def _registration_problems(consul: ConsulStatus) -> Iterator[Problem]:
     for line in consul.acl_drift:
-        if not (consul.other_release and line.startswith("~ policy")):  # each release has its own rules
+        if not (consul.other_version and line.startswith("~ policy")):  # each version has its own rules
             yield Problem.plain(ProblemKind.ACL_DRIFT, line)
     for name, (agent_id, catalog_id) in sorted(consul.node_id_conflicts.items()):
         yield Problem(ProblemKind.NODE_ID_CONFLICT, {"agent_id": agent_id, "catalog_id": catalog_id}, name)

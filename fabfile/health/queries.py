@@ -16,16 +16,16 @@ from nexus_agents.protocol.standby import StandbyHealth
 from nexus_agents.protocol.view import KvView
 
 from ..common.errors import HostError, InputError, parsing_host_data
+from ..session.agent_versions import CURRENT_VERSION, fetch_versions
 from ..session.artifacts.model import parse_version
 from ..session.console.names import NameScope
 from ..session.consul_client.acl_drift import detect_acl_drift
-from ..session.consul_client.api import Consul, parse_member_liveness, query_first_server
+from ..session.consul_client.api import Consul, parse_member_liveness
 from ..session.consul_client.kv import KvStore
+from ..session.context import Session
 from ..session.facts.model import Facts
-from ..session.ssh.fleet import Fleet
 from ..session.ssh.remote import Remote
 from ..session.workspace.vault.store import Vault
-from .agent_releases import CURRENT_RELEASE, fetch_releases
 from .delivery import parse_gaps
 from .model import ClusterHealth, ConsulStatus, evaluate_health
 from .postgres.members import query_members
@@ -33,17 +33,12 @@ from .services import ServiceHealth, ServicesHealth
 from .services_parser import KV_PREFIXES, live_hosts, parse_services_health
 from .standbys import with_old_balancers
 
-_FIRST_RELEASE_WITH_BARRIER = (0, 8)
+_FIRST_VERSION_WITH_BARRIER = (0, 8)
 
 
-def manager_remotes(fleet: Fleet) -> list[Remote]:
-    """Return the connections to all managers, in inventory order."""
-    return fleet.select(fleet.cluster.hosts_with_role("manager"))
-
-
-def fetch_service_health(fleet: Fleet, name: str) -> ServiceHealth:
+def fetch_service_health(session: Session, name: str) -> ServiceHealth:
     """Fetch the health of one service. Raises InputError if the cluster has no such service."""
-    return find_service(fetch_services_health(manager_remotes(fleet)), name)
+    return find_service(fetch_services_health(session), name)
 
 
 def find_service(health: ServicesHealth, name: str) -> ServiceHealth:
@@ -56,54 +51,54 @@ def find_service(health: ServicesHealth, name: str) -> ServiceHealth:
     return services[name]
 
 
-def fetch_cluster_health(fleet: Fleet) -> ClusterHealth:
+def fetch_cluster_health(session: Session) -> ClusterHealth:
     """Probe every host and query Consul."""
-    return cluster_health_from_facts(fleet, *fleet.probe())
+    return cluster_health_from_facts(session, *session.probe())
 
 
-def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: Sequence[HostError]) -> ClusterHealth:
+def cluster_health_from_facts(session: Session, facts: Mapping[str, Facts], errors: Sequence[HostError]) -> ClusterHealth:
     """Query Consul and combine its status with the results of a probe that has just run."""
-    servers = fleet.select(h for h in fleet.cluster.hosts_with_role("manager") if h.name in facts)
-    status = fetch_consul_status(servers)
+    managers = session.via_reachable(facts).managers
+    status = fetch_consul_status(managers)
     unreachable = [error.host for error in errors]
-    services = with_member_statuses(fleet, status.services_health, unreachable)
-    standbys = check_balancers(fleet, services.standbys, unreachable)
+    services = with_member_statuses(session, status.services_health, unreachable)
+    standbys = check_balancers(session, services.standbys, unreachable)
     status = replace(status, services_health=replace(services, standbys=standbys))
     if status.leader or status.server is None:  # if no server responded, Consul may have rejected the operator's token
-        lines = detect_acl_drift(servers, fleet.cluster, Vault(fleet.cluster.state).load()) or ()
+        lines = detect_acl_drift(managers, session.cluster, Vault(session.cluster.state).load()) or ()
         # Surplus policies and tokens do not make the cluster unhealthy. The next deploy removes them.
         status = replace(status, acl_drift=tuple(line for line in lines if not line.startswith("-")))
-    if status.acl_drift and (newest := max(fetch_releases(servers).values(), default=CURRENT_RELEASE)) != CURRENT_RELEASE:
-        status = replace(status, other_release="{}.{}".format(*newest))
-    return evaluate_health(fleet.cluster, facts, errors, status)
+    if status.acl_drift and (newest := max(fetch_versions(managers).values(), default=CURRENT_VERSION)) != CURRENT_VERSION:
+        status = replace(status, other_version="{}.{}".format(*newest))
+    return evaluate_health(session.cluster, facts, errors, status)
 
 
 def check_balancers(
-    fleet: Fleet, standbys: Sequence[StandbyHealth], unreachable: Collection[str]
+    session: Session, standbys: Sequence[StandbyHealth], unreachable: Collection[str]
 ) -> tuple[StandbyHealth, ...]:
     """Add the reachable load balancers whose agents hold no responses. Without a barrier, no host is contacted."""
     if not any(standby.has_barrier for standby in standbys):
         return tuple(standbys)
-    balancers = (host for host in fleet.cluster.hosts_with_role("loadbalancer") if host.name not in unreachable)
-    releases = fetch_releases(fleet.select(balancers))
-    old = (host for host, release in releases.items() if release < _FIRST_RELEASE_WITH_BARRIER)
+    balancers = (host for host in session.cluster.hosts_with_role("loadbalancer") if host.name not in unreachable)
+    versions = fetch_versions(session.select(balancers))
+    old = (host for host, version in versions.items() if version < _FIRST_VERSION_WITH_BARRIER)
     return with_old_balancers(standbys, old)
 
 
-def with_member_statuses(fleet: Fleet, health: ServicesHealth, unreachable: Collection[str] = ()) -> ServicesHealth:
+def with_member_statuses(session: Session, health: ServicesHealth, unreachable: Collection[str] = ()) -> ServicesHealth:
     """Add what the running members of databases report. Without any, no host is contacted."""
     running = {service.name for service in health.services if service.instances}
     specs = [spec for spec in health.workload.specs.values() if spec.is_member and spec.name in running]
-    members = query_members(fleet, specs, skip=health.workload.dead.union(unreachable))
+    members = query_members(session, specs, skip=health.workload.dead.union(unreachable))
     return replace(health, member_statuses={member.name: member.status for member in members if member.status})
 
 
-def fetch_consul_status(servers: Iterable[Remote]) -> ConsulStatus:
+def fetch_consul_status(managers: Iterable[Remote]) -> ConsulStatus:
     """Fetch the status from the first server that responds.
 
     The status is empty if no server responds, and has only the members if the remaining queries fail.
     """
-    for remote in servers:
+    for remote in managers:
         consul = Consul(remote)
         try:
             with parsing_host_data(remote.host.name, "Consul's member list"):
@@ -138,9 +133,9 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     )
 
 
-def fetch_backup_health(servers: Iterable[Remote]) -> BackupHealth | None:
+def fetch_backup_health(store: KvStore) -> BackupHealth | None:
     """Fetch the health of all backups, or None if they are not enabled. Raises HostError if no server responds."""
-    return evaluate_backups(KvStore(servers).get_prefixes((VOLUMES, *BACKUP_HEALTH_INPUTS)), time.time())
+    return evaluate_backups(store.get_prefixes((VOLUMES, *BACKUP_HEALTH_INPUTS)), time.time())
 
 
 def count_unmanaged_services(checks: Sequence[Mapping[str, Any]]) -> dict[str, tuple[int, int]]:
@@ -174,9 +169,9 @@ def find_node_id_conflicts(
     }
 
 
-def fetch_services_health(servers: Iterable[Remote]) -> ServicesHealth:
+def fetch_services_health(session: Session) -> ServicesHealth:
     """Fetch the health of all services from the first server that responds. Raises HostError if none does."""
-    return query_first_server(servers, query_services_health)
+    return session.query(query_services_health)
 
 
 def query_services_health(consul: Consul, known: KvView | None = None) -> ServicesHealth:
@@ -188,18 +183,18 @@ def query_services_health(consul: Consul, known: KvView | None = None) -> Servic
     return parse_services_health(values, consul.request("GET", "/v1/health/state/any"), time.time())
 
 
-def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:
+def fetch_routes(session: Session, status: ConsulStatus) -> tuple[Route, ...]:
     """Fetch the deployed routes from the server that reported `status`. Empty if they cannot be read."""
     if status.server is None or not status.services_health.services:
         return ()
     try:
-        table = KvStore([fleet[status.server]], stale=True).read(ROUTES)
+        table = KvStore([session[status.server]], stale=True).read(ROUTES)
     except HostError:
         return ()
     return table.routes if table else ()
 
 
-def fetch_consul_versions(servers: Iterable[Remote]) -> dict[str, str]:
+def fetch_consul_versions(session: Session) -> dict[str, str]:
     """Return the Consul version of each live member, such as `1.22.7`. Raises HostError if no server responds."""
 
     def versions(consul: Consul) -> dict[str, str]:
@@ -208,7 +203,7 @@ def fetch_consul_versions(servers: Iterable[Remote]) -> dict[str, str]:
         builds = {str(m["Name"]): str(m["Tags"]["build"]) for m in members if m["Name"] in alive}
         return {name: ".".join(map(str, parse_version(build))) for name, build in builds.items()}
 
-    return query_first_server(servers, versions)
+    return session.query(versions)
 
 
 def require_not_stopped(service: ServiceHealth) -> None:

@@ -15,8 +15,9 @@ from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, 
 from ..common.errors import HostError
 from ..common.formatting import join_truncated
 from ..common.polling import Attempts
+from ..session.context import Session
 from ..session.facts.paths import ROUTER_UNIT
-from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.fleet import for_each_host
 from ..session.ssh.host_call import call
 from ..session.ssh.remote import Remote
 from .network import NetworkHealth
@@ -29,26 +30,26 @@ CONFIRMATION_TIMEOUT = 5.0  # seconds for the agents to apply a table that has j
 _MAX_LISTED = 5  # names in one line
 
 
-def check_routing(fleet: Fleet, reachable: Sequence[str], network: NetworkHealth) -> tuple[list[Problem], str]:
+def check_routing(session: Session, reachable: Sequence[str], network: NetworkHealth) -> tuple[list[Problem], str]:
     """Probe the hosts that are `reachable` over SSH. Return the problems, and a summary of what was tested.
 
     Raises:
         HostError: The managers stopped responding.
     """
-    version, managers = network.version, [fleet[name] for name in reachable if fleet[name].host.has_role("manager")]
+    version, managers = network.version, [session[name] for name in reachable if session[name].host.has_role("manager")]
     for attempt, _ in enumerate(Attempts(CONFIRMATION_TIMEOUT, POLL_INTERVAL)):
         if attempt:
-            network = fetch_services_health(managers).network
+            network = fetch_services_health(session.via(managers)).network
         if not (behind := [c for c in network.unconfirmed(version) if c.host in reachable and not c.host_down]):
             break
     problems = [
         Problem(ProblemKind.TABLE_UNCONFIRMED, {"agent": c.agent, "unit": f"nexus-{c.agent}.service"}, c.host)
         for c in behind
     ]
-    probes, errors = probe_routers([fleet[name] for name in reachable], network)
+    probes, errors = probe_routers([session[name] for name in reachable], network)
     problems += find_probe_problems(network, probes)
     targets = service_targets(network, probes)
-    routers = [fleet[name] for name, probe in probes.items() if targets and not probe.missing_tables]
+    routers = [session[name] for name, probe in probes.items() if targets and not probe.missing_tables]
     results, connect_errors = for_each_host(routers, lambda remote: probe_endpoints(remote, targets))
     for host, reasons in sorted(results.items()):
         if failed := [f"{t.description} at {t.address}:{t.port} ({r})" for t, r in zip(targets, reasons, strict=True) if r]:

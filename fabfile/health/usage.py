@@ -11,8 +11,8 @@ from nexus_agents.protocol.monitoring import STATS_FILE, InstanceStats, WorkerSt
 
 from ..common.concurrency import collect_within
 from ..common.formatting import format_bytes
+from ..session.context import Session
 from ..session.facts.paths import STATS_DIRECTORY
-from ..session.ssh.fleet import Fleet
 from .postgres.status import listed_services
 from .services import ServicesHealth
 
@@ -32,15 +32,15 @@ class Usage:
         return cpu, "-" if self.memory_bytes is None else format_bytes(self.memory_bytes)
 
 
-def fetch_usage(fleet: Fleet, health: ServicesHealth) -> dict[str, Usage]:
+def fetch_usage(session: Session, health: ServicesHealth) -> dict[str, Usage]:
     """Return the usage of each listed service. Workers that do not respond in time are omitted."""
 
     def read(host: str) -> WorkerStats | None:
         argv = ["find", f"{STATS_DIRECTORY}/worker/{STATS_FILE}", "-mmin", "-2", "-exec", "cat", "{}", "+"]
-        return try_decode(WorkerStats, fleet[host].run(argv, timeout=_TIMEOUT).stdout)
+        return try_decode(WorkerStats, session[host].run(argv, timeout=_TIMEOUT).stdout)
 
     live = {instance.host for service in health.services for instance in service.instances if not instance.host_down}
-    stats = collect_within(live & {host.name for host in fleet.cluster.hosts}, read, _TIMEOUT)
+    stats = collect_within(live & {host.name for host in session.cluster.hosts}, read, _TIMEOUT)
     return sum_usage(health, [worker.services for worker in stats.values() if worker])
 
 

@@ -19,10 +19,11 @@ from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import pluralize
 from ..common.polling import Attempts
 from ..common.scripts import load_shell_script
-from ..session.consul_client.api import Consul, query_first_server
+from ..session.consul_client.api import Consul
 from ..session.consul_client.kv import KvStore
+from ..session.context import Session
 from ..session.facts.paths import ROUTER_UNIT
-from ..session.ssh.fleet import Fleet, for_each_host
+from ..session.ssh.fleet import for_each_host
 from ..session.ssh.journal import read_journals
 from ..session.ssh.remote import Remote
 from ..session.workspace.state import StateDirectory
@@ -36,7 +37,6 @@ from .postgres.status import replicated_databases
 from .primary import fetch_events
 from .problems import Problem, ProblemKind
 from .public_ports import find_closed_ports, public_targets
-from .queries import manager_remotes
 from .reachability import Endpoint, describe_unreachable, endpoints_to_probe, passing_endpoints, probe_endpoints
 from .routing import check_routing
 from .services import ServiceHealth
@@ -70,7 +70,7 @@ _SERVICE_PROBLEMS = (
 _DATABASE_RISKS = (ProblemKind.STANDBY_MISSING, ProblemKind.DATABASE_VACANCY, ProblemKind.FAILOVER_PAUSED)
 _DNS_BLOCKERS = (ProblemKind.NO_CERTIFICATE, ProblemKind.NOT_OWNER, ProblemKind.NO_PRIMARY, ProblemKind.NO_QUORUM)
 
-Probe = Callable[[Fleet, ClusterHealth], tuple[Sequence[Problem], str]]  # returns the problems, and what it tested
+Probe = Callable[[Session, ClusterHealth], tuple[Sequence[Problem], str]]  # returns the problems, and what it tested
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class CheckResult:
         return {"name": self.name, "passed": self.passed, "warning": self.is_warning, "detail": self.detail}
 
 
-def run_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
+def run_checks(session: Session, health: ClusterHealth) -> Iterator[CheckResult]:
     """Run all checks in turn. A failed check does not affect the others."""
     yield from (_select_problems(health, kind, others) for kind, others in _STATUS_CHECKS.items())
     yield _check_services(health)
@@ -114,20 +114,20 @@ def run_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
         yield _select_problems(health, ProblemKind.DNS_RECORDS, _DNS_BLOCKERS)
     if replicated_databases(health.consul.services_health):
         yield _select_problems(health, ProblemKind.DATABASE_DOWN, _DATABASE_RISKS)
-    yield from run_probes(fleet, health)
+    yield from run_probes(session, health)
     yield _run_check("the certificates are not about to expire", lambda: _check_certificates(health))
     name = "a test service registers, passes its check and deregisters"
-    yield _run_check(name, lambda: _check_service_registration(_reachable_managers(fleet, health)))
+    yield _run_check(name, lambda: _check_service_registration(_reachable_managers(session, health)))
 
 
-def run_probes(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
+def run_probes(session: Session, health: ClusterHealth) -> Iterator[CheckResult]:
     """Run the probes, which change nothing. `inv doctor` runs these too."""
     unreachable = _unreachable_hosts(health)
     managers = [name for name in unreachable if health.cluster.host(name).has_role("manager")]
 
     def run(kind: ProblemKind, probe: Probe, skipped: Sequence[str], error_kind: ProblemKind | None = None) -> CheckResult:
         try:
-            problems, summary = probe(fleet, health)
+            problems, summary = probe(session, health)
         except NexusError as error:
             problems, summary = [Problem.plain(error_kind or kind, error.first_line)], ""
         return _result(kind, problems, skipped, summary)
@@ -182,18 +182,18 @@ def _unreachable_hosts(health: ClusterHealth) -> list[str]:
     return [h.host.name for h in health.hosts if not h.reachable]
 
 
-def _reachable_managers(fleet: Fleet, health: ClusterHealth) -> list[Remote]:
-    return [fleet[h.host.name] for h in health.hosts if h.reachable and h.host.has_role("manager")]
+def _reachable_managers(session: Session, health: ClusterHealth) -> list[Remote]:
+    return [session[h.host.name] for h in health.hosts if h.reachable and h.host.has_role("manager")]
 
 
-def _probe_api(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
-    managers = _reachable_managers(fleet, health)
+def _probe_api(session: Session, health: ClusterHealth) -> tuple[list[Problem], str]:
+    managers = _reachable_managers(session, health)
     _, errors = for_each_host(managers, lambda remote: Consul(remote).agent.self())
     problems = [Problem(ProblemKind.API_FAILING, {"what": error.first_line, "manager": error.host}) for error in errors]
     return problems, ", ".join(remote.host.name for remote in managers)
 
 
-def _probe_routing(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
+def _probe_routing(session: Session, health: ClusterHealth) -> tuple[list[Problem], str]:
     network = health.consul.services_health.network
     if health.consul.leader is None:  # the network table cannot be read
         return _quorum_problems(health), ""
@@ -201,10 +201,10 @@ def _probe_routing(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], 
         return [], "not tested: no host has a router"
     if network.table is None or network.hosts is None:
         return [Problem.plain(ProblemKind.ROUTING_UNKNOWN, "there is no network table yet: inv deploy --hosts all")], ""
-    return check_routing(fleet, [h.host.name for h in health.hosts if h.reachable], network)
+    return check_routing(session, [h.host.name for h in health.hosts if h.reachable], network)
 
 
-def _probe_public_ports(_fleet: Fleet, health: ClusterHealth) -> tuple[Sequence[Problem], str]:
+def _probe_public_ports(_session: Session, health: ClusterHealth) -> tuple[Sequence[Problem], str]:
     if health.consul.leader is None:  # the addresses in DNS cannot be read
         return _quorum_problems(health), ""
     targets = list(public_targets(health.consul.services_health))
@@ -215,11 +215,11 @@ def _quorum_problems(health: ClusterHealth) -> list[Problem]:
     return [problem for problem in health.typed_problems if problem.kind is ProblemKind.NO_QUORUM]
 
 
-def _probe_logs(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
+def _probe_logs(session: Session, health: ClusterHealth) -> tuple[list[Problem], str]:
     hosts = [h for h in health.hosts if h.reachable]
     deploy_age = time.time() - (StateDirectory(health.cluster.state).verified_at() or 0)
     query = error_query({unit for h in hosts for unit in h.units}, deploy_age)
-    journals = read_journals([fleet[h.host.name] for h in hosts], query)
+    journals = read_journals([session[h.host.name] for h in hosts], query)
     texts = [*(error.first_line for error in journals.errors), summarize_log_errors(journals.lines)]
     return [Problem.plain(ProblemKind.LOG_ERRORS, text) for text in texts if text], "none"
 
@@ -260,7 +260,7 @@ def _check_service_registration(managers: Sequence[Remote]) -> tuple[bool, str]:
     )
 
 
-def probe_ports(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
+def probe_ports(session: Session, health: ClusterHealth) -> tuple[list[Problem], str]:
     """Probe over TCP the ports that each reachable host must reach. Return the problems, and what was tested.
 
     Health checks cannot replace this: they are local, so they pass even behind a firewall that blocks everything.
@@ -273,13 +273,13 @@ def probe_ports(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str
         problems.append(Problem(ProblemKind.ADDRESS_UNKNOWN, {"managers": ", ".join(unknown)}))
     if health.cluster.hosts_with_role("loadbalancer"):
         try:
-            routed = query_first_server(_reachable_managers(fleet, health), _routed_services)
+            routed = session.via(_reachable_managers(session, health)).query(_routed_services)
             instances = passing_endpoints(health.consul.services_health.network, routed)
         except HostError as error:
             errors.append(f"cannot list the passing instances: {error.first_line}")
     probes = endpoints_to_probe(health, addresses, instances)
     results, probe_errors = for_each_host(
-        [fleet[name] for name in probes], lambda r: probe_endpoints(r, probes[r.host.name])
+        [session[name] for name in probes], lambda r: probe_endpoints(r, probes[r.host.name])
     )
     errors += [probe_error.first_line for probe_error in probe_errors] + describe_unreachable(health, probes, results)
     problems += [Problem.plain(ProblemKind.PORTS_BLOCKED, error) for error in errors]
@@ -294,14 +294,14 @@ def _routed_services(consul: Consul) -> list[str]:
     return sorted({route.service for route in routes} | auth_services)
 
 
-def fetch_trace(fleet: Fleet) -> Trace:
+def fetch_trace(session: Session) -> Trace:
     """Fetch the retained history of the primaries. Unreachable managers are listed in `Trace.missing`.
 
     Raises:
         HostError: No manager has a Raft leader.
     """
-    actions = parse_actions(fetch_events(fleet, forever=False))
-    results, errors = for_each_host(manager_remotes(fleet), _fetch_term_log)
+    actions = parse_actions(fetch_events(session, forever=False))
+    results, errors = for_each_host(session.managers, _fetch_term_log)
     logs = [(host, log, read_at) for host, (log, read_at) in sorted(results.items())]
     return build_trace(actions, logs, [f"{e.host}: cannot fetch its leadership log: {e.short_reason}" for e in errors])
 

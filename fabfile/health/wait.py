@@ -16,9 +16,9 @@ from ..common.errors import HostError
 from ..common.formatting import join_truncated
 from ..common.scripts import load_shell_script
 from ..config.model.cluster import majority
-from ..session.ssh.fleet import Fleet
+from ..session.context import Session
 from .postgres.status import DatabaseHealth, replicated_databases
-from .queries import fetch_services_health, manager_remotes
+from .queries import fetch_services_health
 from .services import InstanceHealth, ServiceHealth, ServicesHealth
 
 SERVICE_READY_TIMEOUT = 120.0  # seconds for services to become ready, in addition to their start_period
@@ -52,9 +52,9 @@ def poll[T](read: Callable[[], T], quick: bool = False) -> Iterator[T]:
         time.sleep(POLL_INTERVAL / 4 if quick and time.monotonic() - started < _QUICK_POLL_PERIOD else POLL_INTERVAL)
 
 
-def poll_services(fleet: Fleet, quick: bool = True) -> Iterator[ServicesHealth]:
+def poll_services(session: Session, quick: bool = True) -> Iterator[ServicesHealth]:
     """Yield the health of all services repeatedly. With `quick`, the first readings are closer together."""
-    return poll(lambda: fetch_services_health(manager_remotes(fleet)), quick)
+    return poll(lambda: fetch_services_health(session), quick)
 
 
 class _CheckNotices:
@@ -173,7 +173,7 @@ def _obstacles(database: DatabaseHealth) -> list[str]:
 
 
 def wait_until_converged(
-    fleet: Fleet,
+    session: Session,
     names: set[str] | None,
     seconds: float,
     report: Callable[[str], None],
@@ -185,7 +185,7 @@ def wait_until_converged(
     """Wait until the services have converged, and the routers and balancers of all live hosts lead to them.
 
     Args:
-        fleet: The connections to the hosts.
+        session: The connections to the hosts.
         names: The services to wait for, or None for all.
         seconds: How long to wait for the next instance to become ready, counted from its own start.
         report: Called with a line of text whenever the progress changes.
@@ -200,7 +200,7 @@ def wait_until_converged(
     stuck_since, most_ready = float("inf"), None
     attempts: set[tuple[str, bool, int]] = set()
     converged: tuple[float, TableVersion] | None = None  # since when, and with which table; jobs keep changing it
-    readings, notices, fetches = poll_services(fleet), _CheckNotices(), _Fetches(report)
+    readings, notices, fetches = poll_services(session), _CheckNotices(), _Fetches(report)
     members, releases = _WaitingMembers(), _EarlierReleases()
     while True:
         health = next(readings)
@@ -326,15 +326,15 @@ def _is_stuck(service: ServiceHealth) -> bool:
     return service.rollout.state is RolloutState.FAILED  # otherwise the primary has not decided yet
 
 
-def restart_instance(fleet: Fleet, name: str, instance: InstanceHealth, seconds: float) -> None:
+def restart_instance(session: Session, name: str, instance: InstanceHealth, seconds: float) -> None:
     """Restart one instance and wait for it to pass its checks. Raises HostError if that takes more than `seconds`."""
     host, instance_name = instance.host, naming.instance_name(name, instance.slot)
-    result = fleet[host].run_script(load_shell_script("restart"), "", instance_name, timeout=600)
+    result = session[host].run_script(load_shell_script("restart"), "", instance_name, timeout=600)
     if result.code != 0:
         raise HostError(host, f"{instance_name} failed to restart: {result.stderr.strip()}", f"inv service.logs {name}")
     deadline = time.monotonic() + seconds
     time.sleep(1.0)  # otherwise the first reading could still show the state before the restart
-    readings = poll(lambda: fetch_services_health(manager_remotes(fleet)))
+    readings = poll(lambda: fetch_services_health(session))
     while time.monotonic() < deadline:
         health = next(readings)
         passing = {i.place for s in health.services if s.name == name for i in s.instances if i.passing}

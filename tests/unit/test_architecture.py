@@ -149,6 +149,22 @@ def test_only_the_kv_store_accesses_keys_and_transactions() -> None:
     assert users == [OPERATOR / "session/consul_client/kv.py"]
 
 
+def test_no_function_has_a_parameter_servers() -> None:
+    """A function takes the `Session`, or only the store or the hosts that it needs."""
+    assert not [
+        (relative(path), node.lineno)
+        for path in sources(OPERATOR)
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.arg) and node.arg == "servers"
+    ]
+
+
+@pytest.mark.parametrize("name", ["ssh.fleet.Fleet", "lock.cluster_lock", "application_lock.application_lock"])
+def test_connections_and_locks_are_opened_only_through_a_session(name: str) -> None:
+    outside = (path for path in sources(OPERATOR) if not path.is_relative_to(OPERATOR / "session"))
+    assert not [relative(path) for path in outside if any(imported.endswith(name) for imported in imports(path))]
+
+
 def test_only_the_hold_claims_a_placement() -> None:
     assert [path for path in sources(OPERATOR) if "claimed_by" in called_methods(path)] == [
         OPERATOR / "storage/volumes/hold.py"

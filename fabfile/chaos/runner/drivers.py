@@ -17,9 +17,10 @@ from typing import Protocol
 from ...common.errors import HostError
 from ...common.scripts import load_shell_script
 from ...operations.hosts.clean import clean_host
+from ...session.context import Session
 from ...session.facts.model import LeftoverFault, parse_leftover_faults
 from ...session.facts.paths import MANAGED_UNITS
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 
 SCRIPT_STATUSES = ("armed", "injected", "reverted", "present", "absent", "refused", "failed")
@@ -185,7 +186,7 @@ class ManualRecoveryDriver:
 
 
 def revert_leftover_faults(
-    fleet: Fleet, power: PowerSwitch | None, report: Callable[[str], None]
+    session: Session, power: PowerSwitch | None, report: Callable[[str], None]
 ) -> tuple[list[tuple[str, str]], list[HostError]]:
     """Undo the leftover faults on all hosts.
 
@@ -198,16 +199,16 @@ def revert_leftover_faults(
         for host in power.pending_restores():
             try:
                 power.power_on(host)
-                fleet[host].reset()
+                session[host].reset()
                 undone.append((host, "stop-host"))
                 report(f"{host}: power restored")
             except (HostError, KeyError) as error:
                 errors.append(error if isinstance(error, HostError) else HostError(host, "is not in the inventory"))
-    leftovers, list_errors = for_each_host(fleet, _list_leftovers)
+    leftovers, list_errors = for_each_host(session, _list_leftovers)
     for host, faults in leftovers.items():
         for fault in faults:
             try:
-                run_fault_script(fleet[host], script_argv("revert", fault.id), repeat=True)
+                run_fault_script(session[host], script_argv("revert", fault.id), repeat=True)
                 undone.append((host, fault.fault))
                 report(f"{host}: {fault.fault} was undone ({fault.undo_status_text})")
             except HostError as error:

@@ -17,12 +17,11 @@ from nexus_agents.protocol.objective import Objective
 
 from ...common.errors import HostError, NexusError, RefusedError
 from ...common.refusals import Refusal
-from ...health import queries
 from ...health.history import Trace
 from ...health.postgres.members import query_members
 from ...health.verify import fetch_trace
-from ...session.consul_client import lock
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.context import Session
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from ...session.workspace.state import StateDirectory
 from ..faults import catalog, postgres, targets
@@ -55,7 +54,7 @@ MAX_MEASUREMENT_GAP = 20.0  # seconds; a longer gap between probes or requests i
 
 
 def run_drill(
-    fleet: Fleet,
+    session: Session,
     plan: DrillPlan,
     power: PowerSwitch | None,
     on_event: EventCallback,
@@ -75,23 +74,25 @@ def run_drill(
         HostError: The undo cannot be armed.
     """
     run, began_unix, reconnects_before = (
-        DrillRun(fleet.cluster, plan, on_event, time.monotonic()),
+        DrillRun(session.cluster, plan, on_event, time.monotonic()),
         time.time(),
-        fleet.reconnect_count,
+        session.reconnect_count,
     )
-    servers = sorted(queries.manager_remotes(fleet), key=lambda r: r.host.name in plan.target.hosts)
-    target_remotes = [fleet[name] for name in plan.target.hosts]
+    managers = sorted(session.managers, key=lambda r: r.host.name in plan.target.hosts)
+    target_remotes = [session[name] for name in plan.target.hosts]
     fault_id = secrets.token_hex(6)
-    driver = _select_driver(fleet, plan, fault_id, power)
+    driver = _select_driver(session, plan, fault_id, power)
     purpose = f"drill {plan.fault.name} on {plan.target.text}"
-    locked = [*servers, *(r for r in target_remotes if r not in servers)]
+    locked = [*managers, *(r for r in target_remotes if r not in managers)]
     with (
         # No guard: a fault may take the managers down, and its undo must run in any case.
-        lock.cluster_lock(locked, purpose, lambda text: run.add_event(0.0, "note", text), guard=False) as held,
+        session.reporting_to(lambda text: run.add_event(0.0, "note", text)).cluster_lock(
+            locked, purpose, guard=False
+        ) as held,
         DeferredSignals() as interrupts,
         ExitStack() as stack,
     ):
-        prober = Prober(servers, run.observe, plan.watch_command, [fleet[name] for name in plan.watched_hosts])
+        prober = Prober(managers, run.observe, plan.watch_command, [session[name] for name in plan.watched_hosts])
         run.add_event(elapsed_seconds(run), "phase", "steady state")
         prober.start()
         stack.callback(prober.stop)
@@ -104,9 +105,9 @@ def run_drill(
         route_loads = [stack.enter_context(LoadGenerator(route, ROUTE_RATE, run.started_at)) for route in plan.routes]
         check_load(run, load, on_requests)
         for database in plan.databases:
-            stack.enter_context(_writing_rows(run, fleet, database))
+            stack.enter_context(_writing_rows(run, session, database))
         watch_routes(run, route_loads)
-        commands = OperatorCommands(run, fleet, program, fleet.cluster.state / f"drill-{fault_id}.snap", held.release)
+        commands = OperatorCommands(run, session, program, session.cluster.state / f"drill-{fault_id}.snap", held.release)
         stack.callback(commands.clean_up)
         commands.run_before_fault()
         held.check()
@@ -123,35 +124,37 @@ def run_drill(
             _undo(run, driver, target_remotes)
             # The undo used every connection again. If none had been lost, the abort had another cause.
             run.connection_lost = run.connection_lost and (
-                fleet.reconnect_count > reconnects_before or any(r.is_disconnected for r in target_remotes)
+                session.reconnect_count > reconnects_before or any(r.is_disconnected for r in target_remotes)
             )
         await_steady_state_again(run, load, prober, on_requests, interrupts)
         for generator in filter(None, (load, *route_loads)):
             generator.stop()
-    return build_record(run, fleet, began_unix, prober.error, list(load.samples) if load else [], reconnects_before)
+    return build_record(run, session, began_unix, prober.error, list(load.samples) if load else [], reconnects_before)
 
 
 @contextmanager
-def _writing_rows(run: DrillRun, fleet: Fleet, database: str) -> Iterator[None]:
+def _writing_rows(run: DrillRun, session: Session, database: str) -> Iterator[None]:
     """Write rows from a member outside the target. Raises RefusedError if the database has changed since the plan."""
     plan, members = run.plan, run.plan.databases[database]
     if database in plan.failovers:
-        leader = postgres.require_leader(query_members(fleet, [member.spec for member in members]))
+        leader = postgres.require_leader(query_members(session, [member.spec for member in members]))
         if leader.name != postgres.require_leader(members).name:
             raise RefusedError(Refusal.CONCURRENT_CHANGE, f"{leader.name} has become the leader", "run the drill again")
     client = next(member for member in members if member.is_ready and member.host not in plan.target.hosts)
     run.add_event(elapsed_seconds(run), "phase", f"writing rows to {database}")
-    with RowWriter(fleet, client, plan.ttl + 2 * SETTLE_TIMEOUT, partial(run.observe_rows, database)) as writer:
+    with RowWriter(session, client, plan.ttl + 2 * SETTLE_TIMEOUT, partial(run.observe_rows, database)) as writer:
         yield
         run.add_event(elapsed_seconds(run), "phase", f"counting rows in {database}")
     if writer.error:
         run.add_event(elapsed_seconds(run), "note", f"{writer.error}; drop the database {writer.scratch} if it still exists")
 
 
-def _select_driver(fleet: Fleet, plan: DrillPlan, fault_id: str, power: PowerSwitch | None) -> FaultDriver:
+def _select_driver(session: Session, plan: DrillPlan, fault_id: str, power: PowerSwitch | None) -> FaultDriver:
     if plan.fault.injected_by == "script":
         return AutoRevertDriver(fault_id, plan.fault.name, plan.ttl, power)
-    return ManualRecoveryDriver(StateDirectory(fleet.cluster.state).cluster_id if plan.fault.injected_by == "wipe" else None)
+    return ManualRecoveryDriver(
+        StateDirectory(session.cluster.state).cluster_id if plan.fault.injected_by == "wipe" else None
+    )
 
 
 def _arm(run: DrillRun, driver: FaultDriver, target_remotes: Sequence[Remote]) -> None:
@@ -200,7 +203,7 @@ def _undo(run: DrillRun, driver: FaultDriver, target_remotes: Sequence[Remote]) 
 
 def build_record(
     run: DrillRun,
-    fleet: Fleet,
+    session: Session,
     began_unix: float,
     prober_error: str,
     request_samples: Sequence[RequestSample],
@@ -210,7 +213,7 @@ def build_record(
 
     Args:
         began_unix: The start of the drill in Unix seconds.
-        reconnects_before: The fleet's reconnect count at the start of the drill.
+        reconnects_before: The session's reconnect count at the start of the drill.
     """
     plan, expectation = run.plan, run.plan.expectation
     ordered = sorted(request_samples, key=lambda s: s.due_s)
@@ -219,7 +222,7 @@ def build_record(
     trace, findings, history_error = None, None, ""
     if run.fault_at_s is not None:
         affects_managers = targets.affects_managers(plan.fault, plan.target, run.cluster)
-        trace, findings, history_error = _check_primary_history(fleet, run, all_actions=affects_managers)
+        trace, findings, history_error = _check_primary_history(session, run, all_actions=affects_managers)
         if not affects_managers:
             history_error = ""  # this fault causes no election, so its measurements are valid without the history
     verdict, reason = _final_verdict(run, requests, samples, findings, [e for e in (prober_error, history_error) if e])
@@ -247,7 +250,7 @@ def build_record(
         plan.consul_version,
         bool(plan.hold),
         trace,
-        fleet.reconnect_count - reconnects_before,
+        session.reconnect_count - reconnects_before,
         run.connection_lost,
         _load_objective(run),
         guarantee_key=expectation.key,
@@ -303,7 +306,7 @@ def _final_verdict(
 
 
 def _check_primary_history(
-    fleet: Fleet, run: DrillRun, all_actions: bool
+    session: Session, run: DrillRun, all_actions: bool
 ) -> tuple[Trace | None, tuple[str, ...] | None, str]:
     """Check the leadership history since the epoch in which the drill started.
 
@@ -314,7 +317,7 @@ def _check_primary_history(
         The trace, its violations and an empty string; or None, None and the reason why it could not be read.
     """
     try:
-        trace = fetch_trace(fleet)
+        trace = fetch_trace(session)
     except NexusError as error:
         return None, None, f"reading the leadership history failed: {error}"
     drill_trace = trace.since_epoch(run.primaries[0].epoch) if run.primaries else trace

@@ -15,8 +15,8 @@ from ...deploy.data_risks import refuse_pending_risks
 from ...health.ownership import owner_duties
 from ...session.console.inputs import require_hosts_file
 from ...session.consul_client.ownership import read_ownership
+from ...session.context import Session
 from ...session.ssh import sudo
-from ...session.ssh.fleet import Fleet
 from ...session.workspace.vault.storage import enable_cache
 from .state import DrillRun
 from .waits import elapsed_seconds
@@ -36,7 +36,7 @@ class OperatorCommands:
     """
 
     run: DrillRun
-    fleet: Fleet
+    session: Session
     program: Sequence[str]
     file: Path
     unlock: Callable[[], object]
@@ -45,10 +45,10 @@ class OperatorCommands:
         """Run the commands that precede the fault. Raises RefusedError if one fails."""
         if self.run.plan.fault.injected_by == "wipe":  # the repair applies hosts.yml, and must not be refused then
             require_hosts_file(str(self.run.cluster.source))
-            refuse_pending_risks(self.fleet)
+            refuse_pending_risks(self.session)
             enable_cache(self.run.cluster.state)  # the repair needs the secrets after the managers have lost them
-        if any(command[0] == "takeover" for command in self.run.plan.fault.commands) and owner_duties(self.fleet.cluster):
-            ownership = read_ownership(self.fleet.select(self.fleet.cluster.hosts_with_role("manager")))
+        if any(command[0] == "takeover" for command in self.run.plan.fault.commands) and owner_duties(self.session.cluster):
+            ownership = read_ownership(self.session.store)
             if not ownership.is_owner:
                 raise RefusedError(Refusal.NOT_OWNER, f"the drill ends with a takeover, but {ownership.describe()}")
         for command in self.run.plan.fault.commands_before:
@@ -86,7 +86,7 @@ class OperatorCommands:
         argv[0] = argv[0].removeprefix(_MAY_FAIL_PREFIX)
         self.run.add_event(elapsed_seconds(self.run), "note", f"inv {' '.join(argv)}")
         code, lines = self._run_subprocess(argv)
-        self.fleet.reload_tokens()
+        self.session.reload_tokens()
         if code in allowed:
             return ""
         return f"inv {' '.join(argv)} exited with code {code}: {' '.join(lines[-3:]) or 'no output'}"

@@ -14,7 +14,7 @@ from ...common.refusals import Refusal
 from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
 from ...health.postgres.members import run_in_member
 from ...health.postgres.model import Member
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ..verdict.record import RowStats
 
 WARMUP_ROWS = 40  # before the fault, so that a lagging standby has rows to miss
@@ -36,9 +36,9 @@ class RowWriter:
     """
 
     def __init__(
-        self, fleet: Fleet, client: Member, seconds: float, on_rows: Callable[[RowStats], None] = lambda _: None
+        self, session: Session, client: Member, seconds: float, on_rows: Callable[[RowStats], None] = lambda _: None
     ) -> None:
-        self._fleet, self._client, self._seconds, self._on_rows = fleet, client, seconds, on_rows
+        self._session, self._client, self._seconds, self._on_rows = session, client, seconds, on_rows
         self._finishing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="rows", daemon=True)
         self.scratch = f"nexus_drill_{secrets.token_hex(4)}"
@@ -65,7 +65,7 @@ class RowWriter:
         argv = ("python3", "-I", "-c", PYTHON_BOOTSTRAP, self.scratch, str(self._seconds))
         timeout = START_TIMEOUT + self._seconds + FINISH_TIMEOUT
         try:
-            run_in_member(self._fleet, self._client, argv, stdin=self._stdin(), timeout=timeout, on_line=self._on_line)
+            run_in_member(self._session, self._client, argv, stdin=self._stdin(), timeout=timeout, on_line=self._on_line)
         except NexusError as error:
             self.error = error.message
 

@@ -19,13 +19,13 @@ from ...config.model.postgres import find_databases
 from ...config.placement.capacity import Workload
 from ...deploy.container_data import fetch_instance_risks
 from ...health.postgres.members import query_members
-from ...health.queries import check_balancers, fetch_consul_status, manager_remotes
+from ...health.queries import check_balancers, fetch_consul_status
 from ...session.consul_client.api import Consul
 from ...session.consul_client.published_services import read_deployed_services
+from ...session.context import Session
 from ...session.facts.addresses import resolve_addresses
 from ...session.facts.identity import read_identities
 from ...session.network.timing import deployed_profile
-from ...session.ssh.fleet import Fleet
 from ...session.ssh.remote import Remote
 from ...session.workspace.state import StateDirectory
 from .plan import DrillInputs, DrillPlan
@@ -35,15 +35,15 @@ _POLL_INTERVAL = 0.5  # seconds
 _LIST_CONTAINERS_ARGV = ["docker", "ps", "--format", "{{.Names}}"]
 
 
-def read_cluster_state(fleet: Fleet) -> DrillInputs:
+def read_cluster_state(session: Session) -> DrillInputs:
     """Read the state that a drill is planned from.
 
     Raises:
         RefusedError: Drills are on hold, or a drill would measure nothing because no manager is reachable, there is no
             Raft leader, or placement is paused.
     """
-    cluster = fleet.cluster
-    status = fetch_consul_status(manager_remotes(fleet))
+    cluster = session.cluster
+    status = fetch_consul_status(session.managers)
     if status.server is None or status.leader is None:
         problem = "no manager is reachable" if status.server is None else "there is no Raft leader"
         reason = Refusal.HOST_UNREACHABLE if status.server is None else Refusal.NO_LEADER
@@ -54,9 +54,9 @@ def read_cluster_state(fleet: Fleet) -> DrillInputs:
         )
     if hold := status.services_health.drill_hold:
         raise RefusedError(Refusal.DRILLS_ON_HOLD, f"{hold}; nothing was injected", "inv chaos.unhold")
-    facts, errors = fleet.probe()
-    standbys = check_balancers(fleet, status.services_health.standbys, [error.host for error in errors])
-    services = read_deployed_services(fleet.select(cluster.hosts_with_role("manager")))
+    facts, errors = session.probe()
+    standbys = check_balancers(session, status.services_health.standbys, [error.host for error in errors])
+    services = read_deployed_services(session.store)
     return DrillInputs(
         cluster,
         replace(status.services_health, standbys=standbys),
@@ -64,43 +64,43 @@ def read_cluster_state(fleet: Fleet) -> DrillInputs:
         status.members,
         resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses()),
         services,
-        _consul_version(fleet, str(status.server)),
+        _consul_version(session, str(status.server)),
         deployed_profile(read_identities(facts).values()) or LAN,
-        {name: query_members(fleet, database.members) for name, database in find_databases(services).items()},
+        {name: query_members(session, database.members) for name, database in find_databases(services).items()},
         status.gaps,
     )
 
 
-def refuse_container_data_loss(fleet: Fleet, plan: DrillPlan, workload: Workload) -> None:
+def refuse_container_data_loss(session: Session, plan: DrillPlan, workload: Workload) -> None:
     """Raise RefusedError if the fault could delete a container that has a database or uploads outside its volumes."""
     if "instances" not in plan.fault.losses:
         return
     service = plan.target.service if plan.fault.targets_instance else None
-    if risks := fetch_instance_risks(fleet, workload, service=service or "", hosts=plan.target.hosts):
+    if risks := fetch_instance_risks(session, workload, service=service or "", hosts=plan.target.hosts):
         hint = "see docs/guides/data-risks.md, or use --force 'REASON' to run it anyway; nothing was injected"
         raise RefusedError(Refusal.DATA_AT_RISK, "\n".join(risk.message for risk in risks), hint)
 
 
-def wait_until_settled(fleet: Fleet, timeout: float) -> tuple[str, ...]:
+def wait_until_settled(session: Session, timeout: float) -> tuple[str, ...]:
     """Wait until all voters have caught up and the cluster is steady.
 
     Returns:
         The problems that remain after `timeout` seconds, or an empty tuple.
     """
     for _ in Attempts(timeout, _POLL_INTERVAL):
-        if not (problems := _settling_problems(fleet)):
+        if not (problems := _settling_problems(session)):
             break
     return problems
 
 
-def _settling_problems(fleet: Fleet) -> tuple[str, ...]:
-    cluster = fleet.cluster
-    status = fetch_consul_status(manager_remotes(fleet))
+def _settling_problems(session: Session) -> tuple[str, ...]:
+    cluster = session.cluster
+    status = fetch_consul_status(session.managers)
     if status.server is None or status.leader is None:
         return ("no manager is reachable" if status.server is None else "there is no Raft leader",)
     problems = [f"{h.name} is not a voter" for h in cluster.hosts_with_role("manager") if h.name not in status.voters]
     try:
-        if not Consul(fleet[status.server]).request("GET", "/v1/operator/autopilot/health")["Healthy"]:
+        if not Consul(session[status.server]).request("GET", "/v1/operator/autopilot/health")["Healthy"]:
             problems.append("a manager has not caught up yet")
     except HostError as error:
         problems.append(error.first_line)
@@ -108,9 +108,9 @@ def _settling_problems(fleet: Fleet) -> tuple[str, ...]:
     return (*problems, *steady_state_problems(Observation(now, now, True, status.members, status.services_health), cluster))
 
 
-def _consul_version(fleet: Fleet, host: str) -> str:
+def _consul_version(session: Session, host: str) -> str:
     try:
-        return Consul(fleet[host]).version()
+        return Consul(session[host]).version()
     except HostError:
         return ""
 

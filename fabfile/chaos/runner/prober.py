@@ -73,13 +73,13 @@ class Prober(threading.Thread):
 
     def __init__(
         self,
-        servers: Iterable[Remote],
+        managers: Iterable[Remote],
         on_observation: Callable[[Observation], None],
         watch_command: Sequence[str],
         watched_hosts: Iterable[Remote],
     ) -> None:
         super().__init__(name="prober", daemon=True)
-        self._servers, self._on_observation = list(servers), on_observation
+        self._managers, self._on_observation = list(managers), on_observation
         self._watch_command, self._watched_hosts = list(watch_command), list(watched_hosts)
         self._stopping = threading.Event()
         self.error = ""  # set if the thread crashed, so that the drill knows that its measurements end early
@@ -100,7 +100,7 @@ class Prober(threading.Thread):
     def _probe(self, requested_at: float) -> Observation:
         """Return the observation from the first server that responds to all queries."""
         watch_output, alive, reason = self._run_watch_command(), dict[str, bool](), ""
-        for remote in self._servers:
+        for remote in self._managers:
             consul = Consul(remote)
             try:
                 alive = alive or member_liveness(consul)

@@ -14,8 +14,8 @@ from ...config.model.resolved import ResolvedService, ResolvedServices, as_resol
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
 from ...config.services.shared_releases import shares_code
+from ...session.context import Session
 from ...session.facts.model import Facts
-from ...session.ssh.fleet import Fleet
 from ...storage.postgres.server_scripts import with_server_scripts
 from .build_sources import build_and_pack_sources
 from .file_contents import with_secret_digests
@@ -53,7 +53,11 @@ class ApplicationBuild:
 
 
 def build_application(
-    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets, report: Reporter
+    session: Session,
+    services: Services,
+    facts: Mapping[str, Facts],
+    published: Published,
+    secrets: Secrets,
 ) -> ApplicationBuild:
     """Build the sources and images of services.yml, pin its tags, and apply the rollbacks. Changes no host.
 
@@ -63,18 +67,20 @@ def build_application(
     Raises:
         NexusError: A build fails, or an image or a secret is not found.
     """
-    packed = build_and_pack_sources(fleet.cluster, services, report)
-    with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
+    packed = build_and_pack_sources(session.cluster, services, session.report)
+    with_sources = build_source_variants(session.cluster, packed, facts, published, session.report)
     accepted = without_rejected_digests(published, services)
-    with_images, images = resolve_service_images(fleet, with_sources, facts, accepted, report)
+    with_images, images = resolve_service_images(session, with_sources, facts, accepted)
     for service in with_images:
         kept = accepted.services.get(service.name)
         if kept and kept != published.services[service.name] and kept.image == service.image:
-            report(f"{service.name}: keeping the previous image, because the newer one was rejected; --pull retries the tag")
+            session.report(
+                f"{service.name}: keeping the previous image, because the newer one was rejected; --pull retries the tag"
+            )
     with_scripts = with_server_scripts(with_images, accepted)
     resolved = as_resolved(with_secret_digests(_with_shared_builds(with_scripts), secrets))
     final = with_rolled_back_versions(resolved, published)
-    build = ApplicationBuild(final, images, _find_unresolved_tags(fleet, final, facts, published))
+    build = ApplicationBuild(final, images, _find_unresolved_tags(session, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
     return build.with_build_digests({name: digests for spec in specs for name, digests in spec.build_digests.items()})
 
@@ -91,15 +97,15 @@ def _with_shared_builds(services: Services) -> Services:
 
 
 def _find_unresolved_tags(
-    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published
+    session: Session, services: Services, facts: Mapping[str, Facts], published: Published
 ) -> frozenset[str]:
     with_docker = {name: fact for name, fact in facts.items() if fact.docker == "ready"}
-    waiting = (s for s in services if not eligible_hosts(s, fleet.cluster.hosts, with_docker, published))
+    waiting = (s for s in services if not eligible_hosts(s, session.cluster.hosts, with_docker, published))
     return frozenset(image for s in waiting for image in images_of(s) if not image.startswith(f"{LOCAL_IMAGE_REGISTRY}/"))
 
 
 def resolve_remaining_tags(
-    fleet: Fleet, build: ApplicationBuild, facts: Mapping[str, Facts], docker_installs: Collection[str], report: Reporter
+    session: Session, build: ApplicationBuild, facts: Mapping[str, Facts], docker_installs: Collection[str], report: Reporter
 ) -> ApplicationBuild:
     """Look up the `unresolved_tags` before publishing. Otherwise the next deploy would, and restart the services.
 
@@ -108,6 +114,6 @@ def resolve_remaining_tags(
     """
     if not (build.unresolved_tags and docker_installs):
         return build
-    pinned, _ = pin_tags(fleet, build.services, facts, Published(), report, docker_installs)
-    final = with_registry_architectures(fleet, pinned, facts, Published(), report, docker_installs)
+    pinned, _ = pin_tags(session, build.services, facts, Published(), report, docker_installs)
+    final = with_registry_architectures(session, pinned, facts, Published(), docker_installs)
     return replace(build, services=final, unresolved_tags=frozenset())

@@ -32,11 +32,12 @@ from ...config.model.service import Published
 from ...session.artifacts import docker
 from ...session.artifacts.build_context import read_context
 from ...session.artifacts.image_export import export_image
+from ...session.context import Session
 from ...session.facts.model import Facts
 from ...session.images import pull_missing_image
 from ...session.ssh.errors import checked, command_error
 from ...session.ssh.execute import CommandLimits, CommandResult
-from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
+from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, for_each_host
 from ...session.ssh.host_call import stream_call
 from ...session.ssh.remote import Remote
 from .base_images import PULL_SUFFIX
@@ -52,11 +53,11 @@ _MAX_STEP_LENGTH = 60
 
 
 def find_missing_images(
-    fleet: Fleet, required: Mapping[str, Iterable[str]], facts: Mapping[str, Facts]
+    session: Session, required: Mapping[str, Iterable[str]], facts: Mapping[str, Facts]
 ) -> dict[str, frozenset[str]]:
     """Return the images in `required` that each host lacks. A host that cannot be queried is assumed to lack all."""
     names = {host: tuple(dict.fromkeys(images)) for host, images in required.items()}
-    remotes = [fleet[host] for host in names if facts[host].docker == "ready"]
+    remotes = [session[host] for host in names if facts[host].docker == "ready"]
     outputs, _ = for_each_host(remotes, lambda r: _run_images_script(r, "missing", *names[r.host.name]))
     missing = {
         host: frozenset(line.removeprefix("missing ") for line in lines if line.startswith("missing "))
@@ -243,13 +244,13 @@ def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:
     return result.stdout.decode("utf-8", "replace").splitlines()
 
 
-def retry_pulls(fleet: Fleet, hosts: Iterable[str]) -> None:
+def retry_pulls(session: Session, hosts: Iterable[str]) -> None:
     """Make the hosts repeat their failed pulls now. A host that does not respond repeats them after its back-off."""
-    for_each_host([fleet[host] for host in hosts], lambda remote: _run_images_script(remote, "retry"))
+    for_each_host([session[host] for host in hosts], lambda remote: _run_images_script(remote, "retry"))
 
 
 def extract_assets(
-    fleet: Fleet, services: ResolvedServices, hosts: Collection[Host], published: Published, progress: ProgressListener
+    session: Session, services: ResolvedServices, hosts: Collection[Host], published: Published, progress: ProgressListener
 ) -> None:
     """Extract the assets of new versions on all eligible workers before those versions are published.
 
@@ -273,7 +274,7 @@ def extract_assets(
         else:
             progress.done(name, f"extracted the assets of {', '.join(sorted({assets.service for assets in pending[name]}))}")
 
-    for_each_host([fleet[name] for name in pending], lambda r: _extract_on_host(r, pending[r.host.name]), on_result)
+    for_each_host([session[name] for name in pending], lambda r: _extract_on_host(r, pending[r.host.name]), on_result)
 
 
 def _extract_on_host(remote: Remote, pending: Collection[ImageAssets]) -> list[str]:

@@ -17,8 +17,8 @@ from ...config.model.service import Published
 from ...session.artifacts import docker
 from ...session.artifacts.binaries import cache_dir
 from ...session.artifacts.source_store import SourceStore
+from ...session.context import Session
 from ...session.facts.model import Facts
-from ...session.ssh.fleet import Fleet
 from .application_build import ApplicationBuild
 from .images import find_missing_images
 from .model import SourceUpload, describe_host, has_content_digest, parse_local_image
@@ -27,7 +27,7 @@ from .variants import host_architectures, published_variants
 
 
 def plan_delivery(
-    fleet: Fleet,
+    session: Session,
     selected: Collection[str],
     facts: Mapping[str, Facts],
     published: Published,
@@ -39,17 +39,17 @@ def plan_delivery(
         facts: Those of all reachable hosts, each of which is a possible origin.
         build: The application to deploy. None plans for all published services, without a checkout or a build.
     """
-    all_needs = _list_code_needs(fleet, facts, published, build)
+    all_needs = _list_code_needs(session, facts, published, build)
     needs = _group_by_artifact([need for need in all_needs if need.host in facts], facts)
     required = {need.artifact for need in all_needs if build and need.is_current}
     built = build.images.origins if build else {}
     local: dict[Artifact, LocalOrigin] = {a: built[a.build] for a in required if a.build in built}
-    holders = _find_holders(fleet, {a: [need.host for need in own] for a, own in needs.items()}, facts)
+    holders = _find_holders(session, {a: [need.host for need in own] for a, own in needs.items()}, facts)
     lacking = {a: {need.host for need in own if need.host in selected} - {*holders[a]} for a, own in needs.items()}
     missing = [artifact for artifact in needs if lacking[artifact] and artifact.build and artifact not in local]
     # A host that is no longer eligible may have the last copy.
     others = {a: [host for host in facts if a.arch in ("", facts[host].arch)] for a in missing if not holders[a]}
-    holders |= _find_holders(fleet, others, facts)
+    holders |= _find_holders(session, others, facts)
     local.update(_find_local_images(artifact for artifact in missing if artifact.kind == ArtifactKind.IMAGE))
     for artifact in (artifact for artifact in missing if artifact.kind != ArtifactKind.IMAGE):
         if source := _find_local_source(artifact, [facts[host] for host in lacking[artifact]], published):
@@ -69,15 +69,15 @@ def plan_delivery(
 
 
 def _list_code_needs(
-    fleet: Fleet, facts: Mapping[str, Facts], published: Published, build: ApplicationBuild | None
+    session: Session, facts: Mapping[str, Facts], published: Published, build: ApplicationBuild | None
 ) -> list[Need]:
     catalog = catalog_of(published, build.services if build else None)
     architectures = host_architectures(facts, published)
-    hosts = {host.name: describe_host(host, architectures.get(host.name)) for host in fleet.cluster.hosts}
+    hosts = {host.name: describe_host(host, architectures.get(host.name)) for host in session.cluster.hosts}
     needs = [need for need in list_needs(catalog, hosts) if need.artifact.kind != ArtifactKind.FILE]
     # Docker is only installed for a desired version.
     containers = [spec for spec in catalog.desired.values() if spec.image]
-    with_docker = {host.name for host in fleet.cluster.hosts if any(not host.missing_labels(s.labels) for s in containers)}
+    with_docker = {host.name for host in session.cluster.hosts if any(not host.missing_labels(s.labels) for s in containers)}
     with_docker |= {name for name, fact in facts.items() if fact.docker == "ready"}
 
     def is_relevant(need: Need) -> bool:
@@ -97,14 +97,14 @@ def _group_by_artifact(needs: Sequence[Need], facts: Mapping[str, Facts]) -> dic
 
 
 def _find_holders(
-    fleet: Fleet, candidates: Mapping[Artifact, Sequence[str]], facts: Mapping[str, Facts]
+    session: Session, candidates: Mapping[Artifact, Sequence[str]], facts: Mapping[str, Facts]
 ) -> dict[Artifact, list[str]]:
     """Return those of each artifact's candidates that have it. This takes one command per host."""
     images: dict[str, list[str]] = {}
     for artifact, hosts in candidates.items():
         for host in hosts if artifact.kind == ArtifactKind.IMAGE else ():
             images.setdefault(host, []).append(artifact.name)
-    missing = find_missing_images(fleet, images, facts)
+    missing = find_missing_images(session, images, facts)
 
     def has(host: str, artifact: Artifact) -> bool:
         if artifact.kind == ArtifactKind.IMAGE:

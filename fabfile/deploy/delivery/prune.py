@@ -17,9 +17,10 @@ from ...common.scripts import load_shell_script
 from ...config.model.service import Published
 from ...session.artifacts.binaries import cache_dir
 from ...session.artifacts.source_store import SourceStore
+from ...session.context import Session
 from ...session.facts.model import Facts
 from ...session.ssh.errors import checked
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from .model import has_unneeded_sources, sources_of, stored_checksums
 from .plan import DeliveryPlan
@@ -37,7 +38,7 @@ def has_leftovers(facts: Mapping[str, Facts], app: str, published: Published | N
 
 
 def prune_unused(
-    fleet: Fleet,
+    session: Session,
     facts: Mapping[str, Facts],
     app: str,
     needed: Collection[ServiceSpec],
@@ -68,9 +69,9 @@ def prune_unused(
         for source in received:
             prepare_next_upload(remote, store, source)
 
-    for error in for_each_host([remote for remote in fleet if remote.host.name in facts], prune)[1]:
+    for error in for_each_host([remote for remote in session if remote.host.name in facts], prune)[1]:
         progress.notice(error.host, f"old versions were not removed: {error.first_line}")
-    _prune_cache(store, pin_name(fleet.cluster, app), [spec for spec in needed if spec.app == app], progress)
+    _prune_cache(store, pin_name(session.cluster, app), [spec for spec in needed if spec.app == app], progress)
 
 
 def _run_scripts(remote: Remote, scripts: Mapping[str, Sequence[str]]) -> list[str]:

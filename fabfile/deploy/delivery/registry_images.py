@@ -14,12 +14,11 @@ from nexus_agents.protocol.call_messages import Lookup, RegistryImage
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
 
 from ...common.errors import HostError
-from ...common.formatting import Reporter
 from ...config.model.cluster import Arch, Cluster
 from ...config.model.image import host_arch
 from ...config.model.service import Published, Services
+from ...session.context import Session
 from ...session.facts.model import Facts
-from ...session.ssh.fleet import Fleet
 from ...session.ssh.host_call import call
 from ...session.workspace.vault.store import Vault
 from . import model
@@ -30,11 +29,10 @@ DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
 
 def with_registry_architectures[S: Services](
-    fleet: Fleet,
+    session: Session,
     services: S,
     facts: Mapping[str, Facts],
     published: Published,
-    report: Reporter,
     docker_installs: Collection[str] = (),
 ) -> S:
     """Limit the services whose workers differ in architecture to the architectures of their registry images.
@@ -49,27 +47,27 @@ def with_registry_architectures[S: Services](
     known = {image: builds for spec in specs for image, builds in spec.variants.items() if image in pulled}
     arches = host_architectures(facts, published)
     for service in (s for s in services if s.image):
-        hosts = model.eligible_hosts(service, fleet.cluster.hosts, facts, published)
+        hosts = model.eligible_hosts(service, session.cluster.hosts, facts, published)
         ready = [name for name in hosts if facts[name].docker == "ready" or name in docker_installs]
-        workers = (host.name for host in fleet.cluster.hosts if is_eligible_host(service, host, published.volume_hosts))
+        workers = (host.name for host in session.cluster.hosts if is_eligible_host(service, host, published.volume_hosts))
         if not ready or len({arches[name] for name in workers if name in arches}) < 2:
             continue
         for image in sorted(pulled.intersection(images_of(service)) - known.keys()):
-            lookup = query_registry(fleet, ready[0], image)
+            lookup = query_registry(session, ready[0], image)
             known[image] = dict.fromkeys(lookup.architectures, "")
             if not lookup.architectures:
-                report(
+                session.report(
                     f"warning: {service.name}: cannot determine the architectures of {image} "
                     f"({lookup.error or 'the registry lists none'}); if it lacks one, select its workers with labels"
                 )
     return with_variants(services, known) if known else services
 
 
-def query_registry(fleet: Fleet, host: str, image: str) -> Lookup:
+def query_registry(session: Session, host: str, image: str) -> Lookup:
     """Look up an image from a worker. The login is sent over stdin."""
-    request = RegistryImage(image, _registry_auth(fleet.cluster, image))
+    request = RegistryImage(image, _registry_auth(session.cluster, image))
     try:
-        lookup = call(fleet[host], calls.RESOLVE_TAG, request)
+        lookup = call(session[host], calls.RESOLVE_TAG, request)
     except HostError as error:
         return Lookup(error=error.first_line)
     return replace(lookup, architectures=tuple(sorted({*map(host_arch, lookup.architectures)} & {*get_args(Arch)})))

@@ -7,12 +7,11 @@ from dataclasses import replace
 
 from nexus_agents.protocol.call_messages import Lookup
 
-from ...common.formatting import Reporter
 from ...config.model.image import ResolvedImages
 from ...config.model.service import Published, Service, Services
 from ...config.services.keys.secrets import build_secret_names
+from ...session.context import Session
 from ...session.facts.model import Facts
-from ...session.ssh.fleet import Fleet
 from ...session.workspace.vault.store import Vault
 from . import model
 from .base_images import BasePuller
@@ -24,7 +23,7 @@ from .variants import preferred_variants, with_variants
 
 
 def resolve_service_images(
-    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, report: Reporter
+    session: Session, services: Services, facts: Mapping[str, Facts], published: Published
 ) -> tuple[Services, ResolvedImages]:
     """Build local images and pin the tags of the others. Changes no host.
 
@@ -34,19 +33,19 @@ def resolve_service_images(
     Raises:
         NexusError: An image cannot be built or is not found.
     """
-    pinned, summary = pin_tags(fleet, services, facts, published, report)  # first, because it can fail and is fast
-    built, images = _resolve_local_images(fleet, pinned, facts, published, report)
+    pinned, summary = pin_tags(session, services, facts, published, session.report)  # first, because it can fail and is fast
+    built, images = _resolve_local_images(session, pinned, facts, published)
     images = replace(images, summary_lines=(*images.summary_lines, *summary))
-    return with_registry_architectures(fleet, built, facts, published, report), images
+    return with_registry_architectures(session, built, facts, published), images
 
 
 def _resolve_local_images(
-    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, report: Reporter
+    session: Session, services: Services, facts: Mapping[str, Facts], published: Published
 ) -> tuple[Services, ResolvedImages]:
     local = model.services_with_local_images(services)
     if not local:
         return services, ResolvedImages()
-    cluster = fleet.cluster
+    cluster = session.cluster
 
     def architectures(service: Service) -> Collection[str]:
         """Without a reachable worker, keep the published architectures, so that the version stays the same."""
@@ -59,15 +58,15 @@ def _resolve_local_images(
         hosts = {name: fact for name, fact in facts.items() if fact.arch == arch}
         if not model.eligible_hosts(service, cluster.hosts, hosts, published):
             return False
-        return all(find_missing_images(fleet, dict.fromkeys(hosts, (image,)), facts).values())
+        return all(find_missing_images(session, dict.fromkeys(hosts, (image,)), facts).values())
 
     def query(tag: str) -> Lookup:
         workers = [host.name for host in cluster.hosts_with_role("worker") if host.name in facts]
         ready = next((name for name in workers if facts[name].docker == "ready"), None)
-        return query_registry(fleet, ready, tag) if ready else Lookup(error="no reachable worker has Docker")
+        return query_registry(session, ready, tag) if ready else Lookup(error="no reachable worker has Docker")
 
     own = {model.image_repository(service.image or "") for service in local}
-    puller = BasePuller(at=services.pulled_at, own=own, query=query, report=report) if services.pulled_at else None
+    puller = BasePuller(at=services.pulled_at, own=own, query=query, report=session.report) if services.pulled_at else None
     record = published.records.get(services.app)
     directory = (services.source or cluster.source).parent
     stored = Vault(cluster.state).load() if any(map(build_secret_names, local)) else None
@@ -76,7 +75,7 @@ def _resolve_local_images(
         directory=directory,
         state=cluster.state,
         secrets=stored.app_values(services.app) if stored else {},
-        report=report,
+        report=session.report,
         variants=preferred_variants(published),
         inputs=dict(record.builds) if record else {},
         is_lost=is_lost,

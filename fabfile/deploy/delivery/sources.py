@@ -22,8 +22,9 @@ from ...common.formatting import Reporter, format_bytes, pluralize
 from ...config.model.cluster import Cluster
 from ...session.artifacts.binaries import cache_dir
 from ...session.artifacts.source_store import DamagedObjectError, SourceStore
+from ...session.context import Session
 from ...session.ssh.errors import command_error
-from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet
+from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS
 from ...session.ssh.host_call import encode_call, stream_call
 from ...session.ssh.remote import Remote
 from ...session.workspace.state import StateDirectory
@@ -34,15 +35,15 @@ MIN_ENTRIES_TO_CLONE = 2000  # a host links fewer in under 0.1 s
 _COMPRESSION_LEVEL = 4  # each host has its own stream, so speed matters more than the last few percent
 
 
-def upload_to_hosts(fleet: Fleet, source: SourceUpload, hosts: Iterable[str], progress: ProgressListener) -> None:
+def upload_to_hosts(session: Session, source: SourceUpload, hosts: Iterable[str], progress: ProgressListener) -> None:
     """Upload a source to each host. Raises MultipleErrors if any host fails; the others keep what they received."""
-    store, pin = SourceStore(cache_dir(os.environ)), pin_name(fleet.cluster, source.app)
+    store, pin = SourceStore(cache_dir(os.environ)), pin_name(session.cluster, source.app)
     store.pin(pin, store.pinned(pin) | {source.checksum})  # now, because the deploy may be interrupted
 
     def work(remote: Remote) -> str:
         return f"{format_bytes(upload_source(remote, store, source, partial(progress.step, remote.host.name)))} uploaded"
 
-    run_with_progress([fleet[name] for name in hosts], work, progress, MAX_PARALLEL_UPLOADS)
+    run_with_progress([session[name] for name in hosts], work, progress, MAX_PARALLEL_UPLOADS)
 
 
 def pin_name(cluster: Cluster, app: str) -> str:

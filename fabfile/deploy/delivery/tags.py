@@ -23,8 +23,9 @@ from ...config.model.service import Published, Service, Services, is_skipped_by_
 from ...config.model.versions import as_rolled_back, differs_only_in_digest, is_same_tag, without_rollback_marker
 from ...session.artifacts.docker import is_from_registry
 from ...session.console.verbosity import is_verbose
+from ...session.context import Session
 from ...session.facts.model import Facts
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from . import model, registry_images
 from .registry_images import DIGEST
@@ -50,7 +51,7 @@ class _StoredImage(NamedTuple):
 
 
 def pin_tags[S: Services](
-    fleet: Fleet,
+    session: Session,
     services: S,
     facts: Mapping[str, Facts],
     published: Published,
@@ -69,11 +70,11 @@ def pin_tags[S: Services](
     Raises:
         NexusError: Neither the registry nor a worker has an image with `pull: always`.
     """
-    resolver, entries, summary = _Resolver(fleet, report), [], []
+    resolver, entries, summary = _Resolver(session, report), [], []
     notes: dict[tuple[str, bool], list[str]] = {}  # (text, whether it needs the hint) -> services
     skipped = []
     for service in services:
-        hosts = model.eligible_hosts(service, fleet.cluster.hosts, facts, published)
+        hosts = model.eligible_hosts(service, session.cluster.hosts, facts, published)
         workers = [name for name in hosts if facts[name].docker == "ready"]
         if not _has_tag(service) or (docker_installs and workers):
             entries.append(service)
@@ -158,8 +159,8 @@ def _deployed_pin(service: Service, published: Mapping[str, ServiceSpec]) -> _Pi
 class _Resolver:
     """The queries of one deploy. The registry and each worker are queried once per tag."""
 
-    def __init__(self, fleet: Fleet, report: Reporter) -> None:
-        self._fleet, self._report = fleet, report
+    def __init__(self, session: Session, report: Reporter) -> None:
+        self._session, self._report = session, report
         self._lookups: dict[str, Lookup] = {}
         self._stored: dict[tuple[str, str], _StoredImage | None] = {}
 
@@ -192,7 +193,7 @@ class _Resolver:
 
     def _query(self, worker: str, reference: str) -> Lookup:
         if reference not in self._lookups:
-            self._lookups[reference] = registry_images.query_registry(self._fleet, worker, reference)
+            self._lookups[reference] = registry_images.query_registry(self._session, worker, reference)
         return self._lookups[reference]
 
     def _is_from_registry(self, worker: str, tag: str, image: _StoredImage) -> bool:
@@ -240,7 +241,7 @@ class _Resolver:
     def _find_stored(self, tag: str, workers: list[str]) -> dict[str, _StoredImage]:
         """Return the image that each worker has under the tag. A worker that cannot be queried has none."""
         pending = [name for name in workers if (name, tag) not in self._stored]
-        found, _ = for_each_host((self._fleet[name] for name in pending), lambda remote: _inspect(remote, tag))
+        found, _ = for_each_host((self._session[name] for name in pending), lambda remote: _inspect(remote, tag))
         self._stored |= {(name, tag): found.get(name) for name in pending}
         return {name: image for name in workers if (image := self._stored[name, tag])}
 

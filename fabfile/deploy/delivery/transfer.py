@@ -30,13 +30,13 @@ from nexus_agents.protocol.peers import (
 
 from ...common.concurrency import run_concurrently
 from ...common.errors import HostError, MultipleErrors, NexusError
-from ...common.formatting import Reporter, format_bytes, sanitize_line, shorten
+from ...common.formatting import format_bytes, sanitize_line, shorten
 from ...common.polling import Attempts
 from ...config.model.image import LocalImage
 from ...session.artifacts.image_export import export_directory
-from ...session.consul_client.api import live_members, query_first_server
-from ...session.consul_client.kv import KvStore
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.consul_client.api import live_members
+from ...session.context import Session
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.host_call import call
 from ...session.ssh.remote import Remote
 from .images import LOADING, ImageUpload, build_on_worker, read_content_digest, shared_image
@@ -58,7 +58,7 @@ class _DiskFullError(HostError):
     """A receiver has no space for an artifact, so an upload would fail too."""
 
 
-def deliver(fleet: Fleet, plan: DeliveryPlan, addresses: Mapping[str, str], progress: ProgressListener) -> Variants:
+def deliver(session: Session, plan: DeliveryPlan, addresses: Mapping[str, str], progress: ProgressListener) -> Variants:
     """Make the plan's transfers. One that is not required only causes a warning if it fails.
 
     Args:
@@ -76,13 +76,13 @@ def deliver(fleet: Fleet, plan: DeliveryPlan, addresses: Mapping[str, str], prog
         artifact = transfer.artifact
         with progress.branch() as own, TemporaryDirectory(dir=exports) as directory:
             if transfer.build:
-                build_on_worker(fleet[transfer.builder], artifact.name, transfer.build, own)
+                build_on_worker(session[transfer.builder], artifact.name, transfer.build, own)
             if transfer.builder:
-                artifact = replace(artifact, digest=read_content_digest(fleet[transfer.builder], artifact.name))
+                artifact = replace(artifact, digest=read_content_digest(session[transfer.builder], artifact.name))
                 digests[artifact.build] = {artifact.arch: artifact.digest}
-            errors = _Distribution(fleet, replace(transfer, artifact=artifact), addresses, own, Path(directory)).run()
+            errors = _Distribution(session, replace(transfer, artifact=artifact), addresses, own, Path(directory)).run()
         if errors and transfer.is_required:
-            raise MultipleErrors([_with_next_step(error, fleet[host]) for host, error in errors.items()])
+            raise MultipleErrors([_with_next_step(error, session[host]) for host, error in errors.items()])
         failed.extend(Unavailable(need, Reason.COPY_FAILED) for need in transfer.needs if need.host in errors)
 
     with export_directory() as exports:
@@ -107,7 +107,7 @@ def _with_next_step(error: HostError, remote: Remote) -> HostError:
 class _Distribution:
     """The attempts to bring one artifact to its targets."""
 
-    fleet: Fleet
+    session: Session
     transfer: Transfer
     addresses: Mapping[str, str]
     progress: ProgressListener
@@ -126,7 +126,7 @@ class _Distribution:
             if self.pending and isinstance(local, LocalImage):
                 self._send_image(replace(local, name=transfer.artifact.name))
             elif isinstance(local, SourceUpload):
-                self._send(lambda hosts: upload_to_hosts(self.fleet, local, hosts, self.progress), transfer.is_direct)
+                self._send(lambda hosts: upload_to_hosts(self.session, local, hosts, self.progress), transfer.is_direct)
         except (NexusError, OSError) as failure:  # on this machine
             if transfer.is_required:
                 raise
@@ -138,17 +138,17 @@ class _Distribution:
     def _send_image(self, image: LocalImage) -> None:
         self.progress.wave(f"compress {self._title}", [_LOCAL])
         self.progress.step(_LOCAL, "compressing the layers that the hosts lack")
-        upload = ImageUpload(image, [self.fleet[host] for host in self.pending], self.directory)
+        upload = ImageUpload(image, [self.session[host] for host in self.pending], self.directory)
         self.progress.done(_LOCAL, format_bytes(max(upload.sizes)))
         if not (is_direct := is_small_change(upload.sizes)):
             self.progress.wave(f"upload {self._title}", [origin := self.pending[0]])
             try:
-                with upload.shared(self.fleet[origin], self.progress):
+                with upload.shared(self.session[origin], self.progress):
                     self._fetch([origin])  # the origin is a receiver too, so that all hosts load the image at once
                 is_direct = True
             except HostError as error:  # it has no space for the archive
                 self.progress.failed(origin, f"cannot share the layers ({shorten(error.reason, 60)}); loading them there")
-        self._send(lambda hosts: upload.load([self.fleet[host] for host in hosts], self.progress), is_direct)
+        self._send(lambda hosts: upload.load([self.session[host] for host in hosts], self.progress), is_direct)
 
     def _send(self, upload: Callable[[Sequence[str]], None], is_direct: bool) -> None:
         while self.pending and not is_direct:
@@ -162,7 +162,7 @@ class _Distribution:
 
     def _is_lost(self, host: str) -> bool:
         """A host that has died must not cost a connection timeout for each further artifact."""
-        return self.fleet[host].is_disconnected and self.fleet[host].seconds_since_failure < _LOST_PERIOD
+        return self.session[host].is_disconnected and self.session[host].seconds_since_failure < _LOST_PERIOD
 
     @property
     def _title(self) -> str:
@@ -186,14 +186,14 @@ class _Distribution:
         with ExitStack() as stack:
             if artifact.kind == ArtifactKind.IMAGE and len(self.pending) > 1 and holders and not self._is_lost(holders[0]):
                 with suppress(HostError):  # it then saves the image for each receiver
-                    stack.enter_context(shared_image(self.fleet[holders[0]], Share(name=artifact.name)))
+                    stack.enter_context(shared_image(self.session[holders[0]], Share(name=artifact.name)))
             self._fetch(holders)
 
     def _fetch(self, holders: Sequence[str]) -> None:
         if not (holders and self.pending):
             return
         self.progress.wave(f"copy {self._title}", self.pending)
-        origins, refusals = for_each_host([self.fleet[host] for host in holders], self._grant)
+        origins, refusals = for_each_host([self.session[host] for host in holders], self._grant)
 
         def work(remote: Remote) -> str:
             if not origins:
@@ -214,7 +214,7 @@ class _Distribution:
             if isinstance(result, str | _DiskFullError):
                 self.pending.remove(host)
 
-        for_each_host([self.fleet[host] for host in self.pending], work, on_result, _MAX_RECEIVERS)
+        for_each_host([self.session[host] for host in self.pending], work, on_result, _MAX_RECEIVERS)
 
     def _grant(self, remote: Remote) -> Origin:
         """Allow the pending targets to fetch the artifact from this host. Raises HostError."""
@@ -254,7 +254,7 @@ class _Distribution:
         raise HostError(host, problem, "no service was changed; check the hosts and the mesh: inv doctor")
 
 
-def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], report: Reporter) -> None:
+def wait_for_second_copies(session: Session, needs: Sequence[Need]) -> None:
     """Wait until one of the hosts that this machine cannot reach has fetched each artifact, which must be published.
 
     Hosts that are down are not awaited.
@@ -262,13 +262,13 @@ def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], rep
     Raises:
         NexusError: No such host has an artifact in time.
     """
-    if not needs or not (pending := _find_pending(servers, needs)):
+    if not needs or not (pending := _find_pending(session, needs)):
         return
     hosts, started_at = " or ".join(dict.fromkeys(need.host for need in pending)), time.monotonic()
-    report(f"waiting for {hosts} to fetch a second copy")
+    session.report(f"waiting for {hosts} to fetch a second copy")
     for _ in Attempts(_SECOND_COPY_TIMEOUT, 1.0):
         with suppress(HostError):
-            pending = _find_pending(servers, needs)
+            pending = _find_pending(session, needs)
         if not pending:
             return
         if Cause.FETCHING not in pending.values() and time.monotonic() - started_at > _RETRY_PERIOD:
@@ -277,9 +277,9 @@ def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], rep
     raise NexusError(message, f"see why {hosts} cannot fetch it: inv status")
 
 
-def _find_pending(servers: Sequence[Remote], needs: Sequence[Need]) -> dict[Need, Cause]:
+def _find_pending(session: Session, needs: Sequence[Need]) -> dict[Need, Cause]:
     """Return the needs of live hosts for the artifacts that none of them has yet."""
-    live, store = query_first_server(servers, live_members), KvStore(servers)
+    live, store = session.query(live_members), session.store
     reports = {h: store.read(keys.DELIVERY_REPORTS.of(h)) for h in live.keys() & {n.host for n in needs}}
     pending, copied = {}, set[str]()
     for need in needs:

@@ -17,7 +17,7 @@ _MAX_MINOR_STEP = 2  # minor versions per upgrade
 
 
 def check_consul_version_change(
-    running: Mapping[str, str], servers: Collection[str], desired: str, released: Collection[str]
+    running: Mapping[str, str], managers: Collection[str], desired: str, released: Collection[str]
 ) -> str:
     """Check a change of Consul's version, and return a warning if it starts an upgrade. Otherwise return "".
 
@@ -26,13 +26,13 @@ def check_consul_version_change(
 
     Args:
         running: Host name -> its Consul version.
-        servers: Names of the managers.
+        managers: Their names.
         released: The versions that have a pinned checksum.
 
     Raises:
         RefusedError: See `check_upgrade_path`.
     """
-    newest = max((parse_version(running[name]) for name in servers if name in running), default=None)
+    newest = max((parse_version(running[name]) for name in managers if name in running), default=None)
     if newest is None or newest == parse_version(desired):
         return ""
     versions = sorted({v for v in running.values() if parse_version(v) <= newest}, key=parse_version)

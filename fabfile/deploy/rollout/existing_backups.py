@@ -26,6 +26,7 @@ from ...session.consul_client.published_services import (
     read_deployed_services,
     read_published_hosts,
 )
+from ...session.context import Session
 from ...session.ssh.remote import Remote
 from ...session.workspace.vault.backups import keyring
 from ...storage.backups.host_runs import HostRunError
@@ -37,57 +38,57 @@ _RUNBOOK = "docs/runbook/whole-cluster-lost.md"
 _START_OVER = "to continue without a snapshot: inv snapshot.restore none"
 
 
-def refuse_earlier_cluster(servers: Sequence[Remote], secrets: Secrets) -> None:
+def refuse_earlier_cluster(session: Session, secrets: Secrets) -> None:
     """Raise RefusedError if the managers are new, and the repositories have or may have the state of an earlier cluster.
 
     Call this before publishing the repositories. `secrets` has a management token if the cluster has run before this deploy.
     """
     # Every `snapshot.restore` publishes the policies, so that the refusal is not repeated.
-    if KvStore(servers).get_prefixes((keys.DESIRED_SERVICES, keys.BACKUP_POLICIES)):
+    if session.store.get_prefixes((keys.DESIRED_SERVICES, keys.BACKUP_POLICIES)):
         return
-    state = read_repositories(servers[0], keyring(servers[0].cluster, secrets), [CONSUL])[CONSUL]
+    state = read_repositories(session.managers[0], keyring(session.managers[0].cluster, secrets), [CONSUL])[CONSUL]
     # Secrets that were exported before the first deploy have no token, so they appeared to be those of a new cluster.
-    if state.backups and not (ownership := read_ownership(servers)).generation:
-        write_ownership(servers, replace(ownership, state=OwnershipState.RECOVERED))
+    if state.backups and not (ownership := read_ownership(session.store)).generation:
+        write_ownership(session.store, replace(ownership, state=OwnershipState.RECOVERED))
     check_no_earlier_cluster(state, has_run_before=secrets.management is not None)
 
 
 def guard_existing_backups(
-    servers: Sequence[Remote], volumes: Collection[str], secrets: Secrets, notice: Callable[[str], None]
+    session: Session, volumes: Collection[str], secrets: Secrets, notice: Callable[[str], None]
 ) -> None:
     """Block the volumes that have backups but no data. Call it before publishing, once existing data has its placement."""
-    cluster, stored = servers[0].cluster, set(KvStore(servers).list_keys(keys.ROOT))
+    cluster, stored = session.managers[0].cluster, set(session.store.list_keys(keys.ROOT))
     hosts = [host.name for host in cluster.hosts_with_role("worker")]
     unknown = [name for name in volumes if not _is_known(name, hosts, stored)]
-    for volume, found in read_repositories(servers[0], keyring(cluster, secrets), unknown).items():
+    for volume, found in read_repositories(session.managers[0], keyring(cluster, secrets), unknown).items():
         if found.backups:
-            _block_empty_start(servers, volume, hosts)
+            _block_empty_start(session.store, volume, hosts)
             notice(f"{volume} has backups but no data, so its services wait for: inv volume.restore {volume}")
         elif found.errors:
             notice(f"warning: cannot check whether the new volume {volume} has backups: {_describe(found.errors)}")
 
 
-def guard_recovered_volumes(servers: Sequence[Remote], workers: Sequence[Remote], notice: Callable[[str], None]) -> None:
+def guard_recovered_volumes(session: Session, workers: Sequence[Remote]) -> None:
     """Block every volume with a backup policy that has no data. Call this on new managers, before an orchestrator runs.
 
     A snapshot may predate a volume's placement or its marker, and the operator may have prepared an empty disk for it.
     """
-    policies, store = read_backup_policies(servers), PlacementStore(servers)
+    policies, store = read_backup_policies(session.store), PlacementStore(session.store)
     volumes = list(policies.volumes) if policies else []
-    services = read_deployed_services(servers)
-    record_discovered_volumes(store, workers, services, lambda host, text: notice(f"{host}: {text}"), only_warn=True)
+    services = read_deployed_services(session.store)
+    record_discovered_volumes(store, workers, services, lambda host, text: session.report(f"{host}: {text}"), only_warn=True)
     placed_on = {name: [placement.host] for name, placement in store.all().items() if placement.host}
-    all_workers = [host.name for host in servers[0].cluster.hosts_with_role("worker")]
+    all_workers = [host.name for host in session.managers[0].cluster.hosts_with_role("worker")]
     for volume in sorted(volumes):
-        _block_empty_start(servers, volume, placed_on.get(volume, all_workers))
-    hold_empty_directories(servers, workers, volumes)
+        _block_empty_start(session.store, volume, placed_on.get(volume, all_workers))
+    hold_empty_directories(session.store, workers, volumes)
 
 
-def guard_joining_workers(servers: Sequence[Remote], workers: Sequence[Remote], notice: Callable[[str], None]) -> None:
+def guard_joining_workers(store: KvStore, workers: Sequence[Remote], notice: Callable[[str], None]) -> None:
     """Hold the empty disks of workers that take the name of a removed host. Call this before publishing the hosts."""
-    published, policies = read_published_hosts(servers), read_backup_policies(servers)
+    published, policies = read_published_hosts(store), read_backup_policies(store)
     if published and policies and (joining := [remote for remote in workers if remote.host.name not in published.hosts]):
-        for name in hold_empty_directories(servers, joining, policies.volumes):
+        for name in hold_empty_directories(store, joining, policies.volumes):
             notice(f"{name} is empty on its new host, so its services wait for: inv volume.restore {name}")
 
 
@@ -125,21 +126,20 @@ def _is_known(volume: str, workers: Iterable[str], stored: Collection[str]) -> b
     return keys.VOLUMES.of(volume) in stored or any(keys.VOLUME_MARKERS.of(host, volume) in stored for host in workers)
 
 
-def _block_empty_start(servers: Sequence[Remote], volume: str, workers: Sequence[str]) -> None:
+def _block_empty_start(store: KvStore, volume: str, workers: Sequence[str]) -> None:
     """Record that these workers have had the volume. Whichever the primary chooses then refuses to create it."""
-    store = KvStore(servers)
     for host in workers:
         store.put(keys.VOLUME_MARKERS.of(host, volume), True)
 
 
-def hold_empty_directories(servers: Sequence[Remote], workers: Sequence[Remote], volumes: Collection[str]) -> list[str]:
+def hold_empty_directories(store: KvStore, workers: Sequence[Remote], volumes: Collection[str]) -> list[str]:
     """Hold and return each volume for which the operator has prepared a new disk. A worker would start on its directory.
 
     A replicated volume is held only if no member has data, because an empty member copies from the others.
     """
-    store, specs = PlacementStore(servers), fetch_published_services(servers).services.values()
+    placements, specs = PlacementStore(store), fetch_published_services(store).services.values()
     remotes, held = {remote.host.name: remote for remote in workers}, []
-    for name, placement in store.all().items():
+    for name, placement in placements.all().items():
         members = members_by_host(specs, name)
         hosts = members.keys() or {placement.host}
         if name not in volumes or placement.hold is not None or not hosts <= remotes.keys():
@@ -148,6 +148,6 @@ def hold_empty_directories(servers: Sequence[Remote], workers: Sequence[Remote],
         results = [remotes[host].run(find, repeat=True) for host in hosts]
         is_covered_by_marker = results[0].code and not members  # the directory is missing
         if not (is_covered_by_marker or any(found.stdout for found in results)):
-            store.write(replace(placement, command=f"volume.restore {name}"), placement.host, AWAITING_RESTORE)
+            placements.write(replace(placement, command=f"volume.restore {name}"), placement.host, AWAITING_RESTORE)
             held.append(name)
     return held

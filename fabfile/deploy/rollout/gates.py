@@ -12,8 +12,9 @@ from ...config.model.cluster import Cluster, Host
 from ...session.consul_client.acl_policies import clients_without_acls
 from ...session.consul_client.api import Consul, ConsulApiError, member_liveness
 from ...session.consul_client.quorum import Quorum, parse_quorum
+from ...session.context import Session
 from ...session.facts.paths import DNS_UNIT, ROUTER_UNIT
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from ..delivery.progress import ProgressListener
 from ..plan.diff import UnitAction
@@ -108,29 +109,29 @@ def wait_for_quorum(remote: Remote, names: Collection[str], timeout: float = HEA
     wait_for_unit(find_problem, remote.host.name, "consul.service", remote, timeout)
 
 
-def has_leader(servers: Collection[Remote], timeout: float | None = None) -> bool:
+def has_leader(managers: Collection[Remote], timeout: float | None = None) -> bool:
     """Return whether any server reports a Raft leader within `timeout` seconds. The default allows for an election."""
     for _ in Attempts(NEW_LEADER_TIMEOUT if timeout is None else timeout, _POLL_INTERVAL):
-        for remote in servers:
+        for remote in managers:
             with suppress(HostError):
                 if Consul(remote).status.leader():
                     return True
     return False
 
 
-def has_never_started(servers: Iterable[Remote]) -> bool:
+def has_never_started(managers: Iterable[Remote]) -> bool:
     """Return whether all reachable servers have no Raft peers at all, which means that they are waiting to bootstrap."""
     peers = []
-    for remote in servers:
+    for remote in managers:
         with suppress(HostError), parsing_host_data(remote.host.name, "Consul's list of servers"):
             peers.append(len(Consul(remote).status.peers()))
     return bool(peers) and not any(peers)
 
 
-def fetch_quorum(servers: Iterable[Remote]) -> Quorum | None:
+def fetch_quorum(managers: Iterable[Remote]) -> Quorum | None:
     """Return the Raft quorum from the first server that reports it, or None if none does (for example, without a leader)."""
     attempts = Attempts(NEW_LEADER_TIMEOUT, _POLL_INTERVAL)
-    for remote in servers:
+    for remote in managers:
         with suppress(HostError):
             for _ in attempts:
                 if not Consul(remote).status.leader():
@@ -140,7 +141,7 @@ def fetch_quorum(servers: Iterable[Remote]) -> Quorum | None:
     return None
 
 
-def fetch_stable_quorum(servers: Iterable[Remote]) -> Quorum | None:
+def fetch_stable_quorum(managers: Iterable[Remote]) -> Quorum | None:
     """Like `fetch_quorum`, but wait for an election in progress to finish.
 
     A caller that mistook an election for a leaderless cluster would restart the servers that are holding it. Do not use this
@@ -148,13 +149,13 @@ def fetch_stable_quorum(servers: Iterable[Remote]) -> Quorum | None:
 
     A lagging server also gets a few seconds to catch up, because the leader may have last checked it during a restart.
     """
-    servers = list(servers)
-    if not (servers and has_leader(servers)):
+    managers = list(managers)
+    if not (managers and has_leader(managers)):
         return None
-    quorum = fetch_quorum(servers)
+    quorum = fetch_quorum(managers)
     if quorum and quorum.is_catching_up:
         for _ in Attempts(_CATCH_UP_TIMEOUT, _POLL_INTERVAL):
-            quorum = fetch_quorum(servers) or quorum  # None would mean that there is no quorum to protect
+            quorum = fetch_quorum(managers) or quorum  # None would mean that there is no quorum to protect
             if not quorum.is_catching_up:
                 break
     return quorum
@@ -206,9 +207,9 @@ def wait_for_members(server: Remote, joined: Collection[Remote], others: Collect
         )
 
 
-def find_leader(cluster: Cluster, addresses_of: Callable[[Host], Collection[str]], servers: Iterable[Remote]) -> str | None:
+def find_leader(cluster: Cluster, addresses_of: Callable[[Host], Collection[str]], managers: Iterable[Remote]) -> str | None:
     """Return the Raft leader's host name according to the first server that reports one, or None."""
-    for remote in servers:
+    for remote in managers:
         try:
             address = str(Consul(remote).status.leader()).rpartition(":")[0]
         except HostError:
@@ -229,12 +230,16 @@ class WaveGates:
     """
 
     def __init__(
-        self, fleet: Fleet, plan: ClusterPlan, acls_after_wave: Callable[[Collection[str]], None], progress: ProgressListener
+        self,
+        session: Session,
+        plan: ClusterPlan,
+        acls_after_wave: Callable[[Collection[str]], None],
+        progress: ProgressListener,
     ) -> None:
-        self._fleet, self._plan, self._progress = fleet, plan, progress
+        self._session, self._plan, self._progress = session, plan, progress
         quorum: Quorum | None = None  # stays None if no manager is running or there is no leader
         if any(not host_plan.is_empty for host_plan in plan.host_plans.values()):
-            quorum = fetch_quorum(fleet.select(plan.running_managers()))
+            quorum = fetch_quorum(session.select(plan.running_managers()))
         self._quorum = quorum
         self._acls_after_wave = acls_after_wave
         self._running = {h.name for h in plan.running_managers()}  # managers that are expected to be running
@@ -272,30 +277,32 @@ class WaveGates:
         for name in wave.hosts:
             started = {unit.name for unit in self._plan.host_plans[name].units if unit.action is not UnitAction.STOP}
             if started & {ROUTER_UNIT, DNS_UNIT}:
-                wait_for_dns(self._fleet[name])
+                wait_for_dns(self._session[name])
         managers = [n for n in wave.hosts if self._plan.cluster.host(n).has_role("manager")]
         self._running |= set(managers)
         if blocker := self._bootstrap_blocker():
             self._progress.notice(wave.hosts[-1], blocker)
             self._deferred += managers
             return
-        servers = [self._fleet[n] for n in managers]
-        self._wait_for_servers(servers)
+        changed = [self._session[n] for n in managers]
+        self._wait_for_servers(changed)
         if self._quorum:
             unhealthy = {name: problem for name, problem in self._quorum.unhealthy.items() if name not in managers}
             self._quorum = Quorum(self._quorum.healthy | {*managers}, unhealthy)
-        if servers:
+        if changed:
             self._acls_after_wave([*self._deferred, *wave.hosts])
             if self._first_start:
-                _restart_clients_without_acls(self._fleet, servers[0], self._progress)
+                _restart_clients_without_acls(self._session, changed[0], self._progress)
         server = (
-            servers[0] if servers else self._fleet[next(h.name for h in self._plan.cluster.hosts if h.name in self._running)]
+            changed[0]
+            if changed
+            else self._session[next(h.name for h in self._plan.cluster.hosts if h.name in self._running)]
         )
         # Prefer healthy servers: an unhealthy one may be partitioned and see no live members.
         others = [
-            self._fleet[n] for n in sorted(self._running, key=lambda n: (n not in self._healthy, n)) if n not in wave.hosts
+            self._session[n] for n in sorted(self._running, key=lambda n: (n not in self._healthy, n)) if n not in wave.hosts
         ]
-        wait_for_members(server, [self._fleet[n] for n in wave.hosts], others)
+        wait_for_members(server, [self._session[n] for n in wave.hosts], others)
 
     def _bootstrap_blocker(self) -> str:
         """Explain why the running managers cannot elect a leader yet, or return "" if they can."""
@@ -304,13 +311,13 @@ class WaveGates:
             return ""
         if up <= voters // 2:
             return f"{up} of {voters} managers: the cluster starts when a majority is deployed"
-        if has_never_started(self._fleet[n] for n in sorted(self._running)):
+        if has_never_started(self._session[n] for n in sorted(self._running)):
             return f"{up} of {voters} managers: the cluster starts for the first time when all are deployed"
         return ""
 
-    def _wait_for_servers(self, servers: list[Remote]) -> None:
-        self._healthy |= {remote.host.name for remote in servers}
-        for remote in servers:
+    def _wait_for_servers(self, managers: list[Remote]) -> None:
+        self._healthy |= {remote.host.name for remote in managers}
+        for remote in managers:
             name = remote.host.name
             if self._first_start:
                 wait_for_first_start(remote, len(self._running))
@@ -319,16 +326,16 @@ class WaveGates:
             wait_for_quorum(remote, self._healthy, HEALTHY_TIMEOUT if name in self._running_before else REJOIN_TIMEOUT)
 
 
-def _restart_clients_without_acls(fleet: Fleet, server: Remote, progress: ProgressListener) -> None:
+def _restart_clients_without_acls(session: Session, server: Remote, progress: ProgressListener) -> None:
     """On a first start, restart the Consul clients that would otherwise take up to 30 s to detect the ACLs."""
     consul = Consul(server)
     with parsing_host_data(server.host.name, "Consul's list of members"):
         for _ in Attempts(_ACL_PROPAGATION_TIMEOUT, 0.2):
-            if not (late := clients_without_acls(consul.agent.members()) & fleet.remotes.keys()):
+            if not (late := clients_without_acls(consul.agent.members()) & session.remotes.keys()):
                 break
     for name in sorted(late):
         progress.step(name, "restart consul.service: to enable ACLs without delay")
     restart = ["systemctl", "restart", "consul.service"]
-    _, errors = for_each_host([fleet[name] for name in sorted(late)], lambda r: r.run(restart))
+    _, errors = for_each_host([session[name] for name in sorted(late)], lambda r: r.run(restart))
     if errors:
         raise MultipleErrors(errors)

@@ -84,7 +84,6 @@ def require_no_orphaned_workers(values: KvView, workers: Iterable[Remote]) -> No
         )
 
 
-def read_service_keys(servers: Sequence[Remote]) -> KvView:
+def read_service_keys(store: KvStore) -> KvView:
     """Return the KV entries of the published services or, if there are none, the workers' assignments."""
-    store = KvStore(servers)
     return store.get_prefix(keys.DESIRED_SERVICES) or store.get_prefix(keys.ASSIGNMENTS)

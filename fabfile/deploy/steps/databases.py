@@ -71,7 +71,7 @@ class PrepareDatabases(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        store_passwords(run.fleet.cluster, self.passwords)
+        store_passwords(run.session.cluster, self.passwords)
         if self.password_changes:
             # After a revert, nothing may delay the restart that gives the previous version its new password.
             run.prunes_early = False
@@ -84,7 +84,7 @@ class SetUpDatabases(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        apply_setups(run.fleet, run.plan.step(PrepareDatabases).setups)
+        apply_setups(run.session, run.plan.step(PrepareDatabases).setups)
 
 
 class ChangeDatabases(Step):
@@ -96,10 +96,8 @@ class ChangeDatabases(Step):
     def apply(self, run: Run) -> None:
         databases, notice = run.plan.step(PrepareDatabases), partial(run.progress.notice, "databases")
         with guarded_by(run.lock.check):
-            run.writes += prepare_volumes(
-                run.fleet, run.servers, databases.plans, run.plan.after.specs, run.state.published, notice
-            )
-            apply_password_changes(run.fleet, databases.password_changes)
+            run.writes += prepare_volumes(run.reachable, databases.plans, run.plan.after.specs, run.state.published, notice)
+            apply_password_changes(run.session, databases.password_changes)
 
 
 class RetireFormerMembers(Step):
@@ -107,7 +105,7 @@ class RetireFormerMembers(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        retire_former_members(run.fleet, run.plan.step(PrepareDatabases).plans, print_message)
+        retire_former_members(run.session, run.plan.step(PrepareDatabases).plans)
 
 
 class VerifyExtensions(Step):
@@ -115,7 +113,7 @@ class VerifyExtensions(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        verify_extensions(run.fleet, run.plan.step(PrepareDatabases).setups)
+        verify_extensions(run.session, run.plan.step(PrepareDatabases).setups)
 
 
 class ReconnectPreviousVersions(Step):
@@ -126,21 +124,21 @@ class ReconnectPreviousVersions(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        servers, plan = run.servers, run.plan
+        session, plan = run.reachable, run.plan
         if not plan.step(PrepareDatabases).password_changes:
             return
-        specs, states = {}, fetch_services_health(servers).services
-        versions = read_under_lock(servers, run.lock).published.versions or ServiceVersions()
+        specs, states = {}, fetch_services_health(session).services
+        versions = read_under_lock(session.store, run.lock).published.versions or ServiceVersions()
         for name in (s.name for s in states if s.is_reverted or s.postponed_reason or not s.is_converged):
             if (new := plan.after.specs.get(name)) and (spec := with_new_secrets(new, versions)):
                 specs[name] = spec
         if specs:
             print_message(f"{', '.join(specs)}: restarting the previous version with the database's new password")
-            current = fetch_application(servers, plan.after.name)
+            current = fetch_application(session.store, plan.after.name)
             change = ApplicationChange(before=current, after=replace(current, specs={**current.specs, **specs}))
-            publish_application(run.fleet, servers, change, run.lock)
+            publish_application(session, change, run.lock)
             with suppress(Exit):  # the deploy has already failed
-                wait_for_services(run.fleet, plan.services, set(specs), updated=specs)
+                wait_for_services(run.session, plan.services, set(specs), updated=specs)
 
 
 def with_new_secrets(failed: ServiceSpec, versions: ServiceVersions) -> ServiceSpec | None:

@@ -10,7 +10,6 @@ from nexus_agents.protocol.application_record import ApplicationRecord
 
 from ...config.model.application import desired_application
 from ...config.model.cluster import Cluster
-from ...session.console.output import print_message
 from ...session.facts.service_files import app_of_path
 from ..delivery.application_build import ApplicationBuild, resolve_remaining_tags
 from ..delivery.file_plan import list_needed_files
@@ -35,14 +34,14 @@ class Deliver(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        fleet, plan, progress = run.fleet, run.plan, run.progress
+        session, plan, progress = run.session, run.plan, run.progress
         installed = plan.supply.docker_installs
-        digests = supply_hosts(fleet, run.servers, plan.supply, plan.secrets, progress, run.deploy.first_packages)
+        digests = supply_hosts(run.reachable, plan.supply, plan.secrets, progress, run.deploy.first_packages)
         built = plan.build.with_build_digests(digests)
-        build = resolve_remaining_tags(fleet, built, plan.facts, installed, partial(progress.notice, "services"))
+        build = resolve_remaining_tags(session, built, plan.facts, installed, partial(progress.notice, "services"))
         with_docker = (name for name, fact in plan.facts.items() if fact.docker == "ready" or name in installed)
-        extract_assets(fleet, build.services, [fleet.cluster.host(name) for name in with_docker], run.observed, progress)
-        run.plan = _with_completed_build(fleet.cluster, plan, build)
+        extract_assets(session, build.services, [session.cluster.host(name) for name in with_docker], run.observed, progress)
+        run.plan = _with_completed_build(session.cluster, plan, build)
 
 
 def _with_completed_build(cluster: Cluster, plan: ApplicationPlan, build: ApplicationBuild) -> ApplicationPlan:
@@ -62,7 +61,7 @@ class StoreFiles(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        store_service_files(run.servers, run.plan.supply.files, run.plan.secrets)
+        store_service_files(run.reachable.store, run.plan.supply.files, run.plan.secrets)
 
 
 class Prune(Step):
@@ -90,15 +89,15 @@ def needs_pruning(run: Run) -> bool:
 
 def prune(run: Run) -> None:
     """Remove the application's artifacts and files that no version needs. Requires the lock."""
-    fleet, servers, plan, app = run.fleet, run.servers, run.plan, run.plan.after.name
+    session, plan, app = run.reachable, run.plan, run.plan.after.name
     # The lock's next holder may have uploaded files that it has not published yet.
-    published = read_under_lock(servers, run.lock).published
+    published = read_under_lock(session.store, run.lock).published
     if published.needed is not None:
-        prune_unused(fleet, plan.facts, app, published.needed, plan.supply.artifacts, run.progress)
+        prune_unused(session, plan.facts, app, published.needed, plan.supply.artifacts, run.progress)
     # Consul may store files that no host has.
-    _, stored = list_needed_files(fleet.cluster, run.observed, plan.secrets)
+    _, stored = list_needed_files(session.cluster, run.observed, plan.secrets)
     if plan.supply.files.has_files or any(app_of_path(file.path) == app for file in stored):
-        prune_service_files(fleet, servers, plan.supply.files, published, plan.secrets, run.progress)
+        prune_service_files(session, plan.supply.files, published, plan.secrets, run.progress)
     run.has_pruned = True
 
 
@@ -107,4 +106,4 @@ class AwaitSecondCopies(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        wait_for_second_copies(run.servers, run.plan.supply.artifacts.second_copies, print_message)
+        wait_for_second_copies(run.reachable, run.plan.supply.artifacts.second_copies)

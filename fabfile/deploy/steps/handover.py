@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import override
 
@@ -16,7 +16,7 @@ from ...config.model.service import Published
 from ...config.placement.capacity import Workload, added_shortages
 from ...health.queries import fetch_services_health
 from ...session.console.output import print_message
-from ...session.ssh.remote import Remote
+from ...session.context import Session
 from ..plan.model import ApplicationPlan, Lines, Section, Work
 from ..previous_versions import save_previous_versions
 from ..publish import ApplicationChange, publish_application
@@ -74,13 +74,13 @@ class FinishHandover(Step):
         handover = run.plan.step(StartHandover).handover
         if handover.interim is None:
             return
-        fleet, servers, plan, lock = run.fleet, run.servers, run.plan, run.lock
-        _wait_until_placed(servers, [name for name in handover.receivers if plan.after.specs[name].replicas.all])
+        session, plan, lock = run.reachable, run.plan, run.lock
+        _wait_until_placed(session, [name for name in handover.receivers if plan.after.specs[name].replicas.all])
         # The receivers may call the other new services.
         names = handover.receivers | {service.name for service in plan.new_services}
         try:
-            wait_for_services(fleet, plan.services, names, plan.new_services, plan.updated_services)
-            _require_running(servers, handover)
+            wait_for_services(run.session, plan.services, names, plan.new_services, plan.updated_services)
+            _require_running(session, handover)
         except Exit:
             for move in handover.gradual_moves:
                 print_message(f"{move.url} still leads to {move.previous.service}; the next deploy resumes the switch")
@@ -88,15 +88,15 @@ class FinishHandover(Step):
         print_message(f"switching {', '.join(move.url for move in handover.gradual_moves)}")
         switched = replace(handover.interim, routes=plan.after.routes)
         change = ApplicationChange(before=handover.interim, after=switched, services=plan.services)
-        publish_application(fleet, servers, change, lock)
+        publish_application(session, change, lock)
         time.sleep(_SWITCH_TIME)
-        save_previous_versions(servers, plan.after.specs)
-        publish_application(fleet, servers, replace(change, before=switched, after=plan.after), lock)
+        save_previous_versions(session, plan.after.specs)
+        publish_application(session, replace(change, before=switched, after=plan.after), lock)
 
 
-def _require_running(servers: Sequence[Remote], handover: Handover) -> None:
+def _require_running(session: Session, handover: Handover) -> None:
     """Raise Exit if a route that works would switch to a service that a stop keeps from serving it."""
-    services = fetch_services_health(servers).services
+    services = fetch_services_health(session).services
     stopped = {service.name for service in services if service.is_stopped}
     needed = {name for move in handover.gradual_moves if move.previous.service not in stopped for name in move.receivers}
     for service in services:
@@ -105,8 +105,8 @@ def _require_running(servers: Sequence[Remote], handover: Handover) -> None:
             raise Exit(code=1)
 
 
-def _wait_until_placed(servers: Sequence[Remote], names: Collection[str]) -> None:
+def _wait_until_placed(session: Session, names: Collection[str]) -> None:
     """A service with `replicas: all` counts as ready while it has no instance, so wait for its first one."""
     for _ in Attempts(_PLACEMENT_TIMEOUT, 0.2) if names else ():
-        if all(s.instances or s.desired == 0 for s in fetch_services_health(servers).services if s.name in names):
+        if all(s.instances or s.desired == 0 for s in fetch_services_health(session).services if s.name in names):
             return

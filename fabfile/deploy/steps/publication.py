@@ -11,7 +11,6 @@ from nexus_agents.protocol import keys
 from ...common.errors import OutdatedPlanError
 from ...config.model.ancestry import Ancestry
 from ...config.model.application import application_in
-from ...session.consul_client.kv import KvStore
 from ...session.state.operations import require_current_state
 from ...session.workspace.vault.store import Vault
 from ...storage.volumes.store import PlacementStore, record_discovered_volumes
@@ -41,7 +40,7 @@ class RecordCommit(Step):
     def apply(self, run: Run) -> None:
         plan = run.plan
         if not plan.publishes and (before := plan.before.record) and (after := record_without_changes(plan, self.ancestry)):
-            store = KvStore(run.servers)
+            store = run.reachable.store
             key = keys.APPLICATIONS.of(plan.after.name)
             values = store.view(key)
             if values.get(key) == before and store.put(key, after, index=values.index(key)):
@@ -54,14 +53,14 @@ class RequireCurrentPlan(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        cluster, deploy, plan = run.fleet.cluster, run.deploy, run.plan
+        cluster, deploy, plan = run.session.cluster, run.deploy, run.plan
         name, observed = plan.after.name, deploy.observed.published
         if plan.supply.files.has_files or any(route.accounts for route in plan.after.routes):
             require_current_state(cluster)
             current = Vault(cluster.state).load() or plan.secrets
             if with_secret_digests(plan.services, current) != plan.services:
                 raise OutdatedPlanError(f"the secrets of {name}")
-        published = read_under_lock(run.servers, run.lock).published
+        published = read_under_lock(run.reachable.store, run.lock).published
         if plan.publishes and not is_same_deploy(application_in(published, name), plan.before):
             raise OutdatedPlanError(f"the application {name}")
         if observed and not (deploy.hosts and deploy.hosts.has_changes) and published.hosts != observed.hosts:
@@ -73,7 +72,7 @@ class ReadState(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        run.state = read_under_lock(run.servers, run.lock, HISTORY_PREFIXES)
+        run.state = read_under_lock(run.reachable.store, run.lock, HISTORY_PREFIXES)
 
 
 class GuardData(Step):
@@ -83,16 +82,16 @@ class GuardData(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        servers, plan, notice = run.servers, run.plan, run.progress.notice
-        refuse_unplanned_risks(servers, run.deploy, run.state.values)
+        session, plan, notice = run.reachable, run.plan, run.progress.notice
+        refuse_unplanned_risks(session.store, run.deploy, run.state.values)
         require_no_orphaned_workers(run.state.values, run.workers)
         # A recovery goes on to restore the volumes, and the operator has confirmed those that start empty.
         in_use = {volume for spec in plan.before.specs.values() for volume in spec.pinned_volumes}
         record_discovered_volumes(
-            PlacementStore(servers), run.workers, plan.services, notice, in_use=in_use, only_warn=run.is_recovery
+            PlacementStore(session.store), run.workers, plan.services, notice, in_use=in_use, only_warn=run.is_recovery
         )
         if plan.after.policies:
-            guard_existing_backups(servers, plan.after.policies, plan.secrets, partial(notice, "backups"))
+            guard_existing_backups(session, plan.after.policies, plan.secrets, partial(notice, "backups"))
 
 
 class AnnounceChanges(Step):
@@ -114,7 +113,7 @@ class SavePreviousVersions(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        save_previous_versions(run.servers, (run.interim or run.plan.after).specs, run.state.values)
+        save_previous_versions(run.reachable, (run.interim or run.plan.after).specs, run.state.values)
 
 
 @dataclass(frozen=True)
@@ -149,4 +148,4 @@ class Publish(Step):
             hosts=run.hosts,
             writes=tuple(run.writes),
         )
-        publish_application(run.fleet, run.servers, change, run.lock, run.state.values)
+        publish_application(run.reachable, change, run.lock, run.state.values)

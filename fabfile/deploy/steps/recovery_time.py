@@ -19,11 +19,8 @@ from ...common.concurrency import collect_within
 from ...common.errors import NexusError
 from ...common.formatting import Reporter, format_exact_time
 from ...config.model.application import ApplicationState
-from ...health.queries import manager_remotes
 from ...session.console.output import print_message
-from ...session.consul_client.kv import KvStore
-from ...session.ssh.fleet import Fleet
-from ...session.ssh.remote import Remote
+from ...session.context import Session
 from ...storage.backups.model import Archives, Unreadable
 from ...storage.backups.recovery_points import last_restore_between, nearest_times
 from ...storage.backups.repositories import load_keyring, read_archives, upload_wal
@@ -47,7 +44,7 @@ class UploadWal(Step):
     @override
     def apply(self, run: Run) -> None:
         notice = partial(run.progress.notice, "services")
-        upload_before_release(run.fleet, run.servers, run.plan.before, releasing_services(run.plan), notice)
+        upload_before_release(run.reachable, run.plan.before, releasing_services(run.plan), notice)
 
 
 class PrintRestoreTime(Step):
@@ -55,11 +52,11 @@ class PrintRestoreTime(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        print_time_before_release(run.fleet, run.plan)
+        print_time_before_release(run.session, run.plan)
 
 
 def upload_before_release(
-    fleet: Fleet, servers: Sequence[Remote], application: ApplicationState, services: Collection[str], report: Reporter
+    session: Session, application: ApplicationState, services: Collection[str], report: Reporter
 ) -> None:
     """Upload the WAL of the application's databases before the release commands of `services` start.
 
@@ -72,28 +69,27 @@ def upload_before_release(
     policies = {volume: policy for volume, policy in application.policies.items() if policy.continuous}
     if not (services and policies):
         return
-    values = KvStore(servers).get_prefixes((keys.OWNERSHIP, keys.VOLUMES))
+    values = session.store.get_prefixes((keys.OWNERSHIP, keys.VOLUMES))
     if not values.ownership().is_owner:
         return
 
     def upload(volume: str) -> None:
         placement = values.get(keys.VOLUMES.of(volume))
-        if placement and placement.host in fleet.remotes:
-            upload_wal(fleet[placement.host], volume, policies[volume].destinations, report, UPLOAD_TIMEOUT)
+        if placement and placement.host in session.remotes:
+            upload_wal(session[placement.host], volume, policies[volume].destinations, report, UPLOAD_TIMEOUT)
 
     collect_within(policies, upload, UPLOAD_TIMEOUT + 1)
 
 
-def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
+def print_time_before_release(session: Session, plan: ApplicationPlan) -> None:
     """After a failed deploy, print the last time before its release commands to which each database can be restored."""
     volumes = [volume for volume, policy in plan.after.policies.items() if policy.continuous]
     if not (volumes and (releasing := releasing_services(plan))):
         return
     # A command can also reach a database without declaring it, for example through a secret.
     volumes = [v for v in volumes if dependent_services(v, plan.after.specs.values()) & releasing] or volumes
-    servers = manager_remotes(fleet)
     with suppress(NexusError):  # the deploy's own error matters more
-        store = KvStore(servers)
+        store = session.store
         records = ((store.read(keys.RELEASES.of(n)), plan.after.specs[n]) for n in releasing)
         if not (times := [r.at for r, spec in records if r and r.at and r.revision == spec.revision]):
             return
@@ -102,17 +98,17 @@ def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
             print_message("note: this was a retry; the first attempt has printed an earlier time")
         before = int(min(times)) - 1  # a margin, because the database's host has a different clock
         for volume in volumes:
-            archives, unreadable = _read_archives(fleet, plan, volume)
+            archives, unreadable = _read_archives(session, plan, volume)
             if nearest_times(archives, before)[0] != before and not unreadable:  # the command started after the last upload
-                upload_before_release(fleet, servers, plan.after, releasing, print_message)
-                archives, unreadable = _read_archives(fleet, plan, volume)
+                upload_before_release(session, plan.after, releasing, print_message)
+                archives, unreadable = _read_archives(session, plan, volume)
             for line in describe_time_before(volume, archives, unreadable, before):
                 print_message(line)
 
 
-def _read_archives(fleet: Fleet, plan: ApplicationPlan, volume: str) -> tuple[Archives, list[Unreadable]]:
-    keyring, used = load_keyring(fleet.cluster), plan.after.policies[volume].destinations
-    manager = min(manager_remotes(fleet), key=lambda remote: remote.host.name not in plan.facts or remote.is_disconnected)
+def _read_archives(session: Session, plan: ApplicationPlan, volume: str) -> tuple[Archives, list[Unreadable]]:
+    keyring, used = load_keyring(session.cluster), plan.after.policies[volume].destinations
+    manager = min(session.managers, key=lambda remote: remote.host.name not in plan.facts or remote.is_disconnected)
     destinations = {name: destination for name, destination in keyring.destinations.items() if name in used}
     return read_archives(manager, replace(keyring, destinations=destinations), volume)
 

@@ -37,7 +37,7 @@ class RepeatReleaseCommands(Step):
     @override
     def apply(self, run: Run) -> None:
         specs = [run.plan.after.specs[name] for name in self.services]
-        run.writes += plan_repeats(run.servers, specs, partial(run.progress.notice, "services"))
+        run.writes += plan_repeats(run.reachable.store, specs, partial(run.progress.notice, "services"))
 
 
 class ForgetRepairedCommands(Step):
@@ -45,7 +45,7 @@ class ForgetRepairedCommands(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        forget_repaired_releases(run.servers, run.plan.step(RepeatReleaseCommands).services)
+        forget_repaired_releases(run.reachable.store, run.plan.step(RepeatReleaseCommands).services)
 
 
 @dataclass(frozen=True)
@@ -78,10 +78,10 @@ class RetryFailures(Step):
             run.lock.check()
         if plan.retries:
             print_message(f"{', '.join(plan.retries)}: retrying the version that failed")
-            retry_rollouts(run.servers, plan.retries)
+            retry_rollouts(run.reachable.store, plan.retries)
         unchanged = {name for name in self.release_commands if name not in plan.updated_services or name in plan.rollouts}
         unchanged -= {*plan.step(RepeatReleaseCommands).services}  # already requested
-        retry_failed_releases(run.servers, [service for service in plan.services if service.name in unchanged])
+        retry_failed_releases(run.reachable.store, [service for service in plan.services if service.name in unchanged])
 
 
 def releasing_services(plan: ApplicationPlan) -> frozenset[str]:

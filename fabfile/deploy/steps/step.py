@@ -13,8 +13,8 @@ from ...config.model.application import ApplicationState
 from ...config.model.service import Published
 from ...session.consul_client.application_lock import ApplicationLock
 from ...session.consul_client.kv import Delete, Put
+from ...session.context import Session
 from ...session.facts.managers import reachable_managers, running_managers
-from ...session.ssh.fleet import Fleet
 from ...session.ssh.remote import Remote
 from ..outcome import Readings
 from ..plan.model import ApplicationPlan, DeployPlan, PlannedStep
@@ -39,7 +39,7 @@ class Run:
         prunes_early: Whether to prune while a new version is watched for failures, which saves time.
     """
 
-    fleet: Fleet
+    session: Session
     deploy: DeployPlan
     plan: ApplicationPlan
     progress: ConsoleProgress
@@ -57,17 +57,18 @@ class Run:
     readings: Readings = field(default_factory=Readings)
 
     @property
-    def servers(self) -> list[Remote]:
-        """The reachable managers. Those on which Consul was running come first."""
-        cluster, facts = self.fleet.cluster, self.plan.facts
+    def reachable(self) -> Session:
+        """The session that uses only the reachable managers. Those on which Consul was running come first."""
+        cluster, facts = self.session.cluster, self.plan.facts
         running = running_managers(cluster, facts)
-        return self.fleet.select(sorted(reachable_managers(cluster, facts), key=lambda host: host not in running))
+        managers = sorted(reachable_managers(cluster, facts), key=lambda host: host not in running)
+        return self.session.via(self.session.select(managers))
 
     @property
     def workers(self) -> list[Remote]:
         """The reachable workers."""
-        workers = self.fleet.cluster.hosts_with_role("worker")
-        return self.fleet.select(host for host in workers if host.name in self.plan.facts)
+        workers = self.session.cluster.hosts_with_role("worker")
+        return self.session.select(host for host in workers if host.name in self.plan.facts)
 
     @property
     def observed(self) -> Published:

@@ -32,7 +32,7 @@ class AwaitServices(Step):
 
     @override
     def apply(self, run: Run) -> None:
-        cluster, plan, awaited = run.fleet.cluster, run.plan, run.awaited
+        cluster, plan, awaited = run.session.cluster, run.plan, run.awaited
         if not (awaited or plan.affects_services):
             return
         working_urls: list[UrlTarget] = []
@@ -49,7 +49,7 @@ class AwaitServices(Step):
 
         removed = plan.before.service_names - plan.after.service_names
         health = wait_for_services(
-            run.fleet,
+            run.session,
             plan.services,
             names={*(plan.with_members(awaited) or plan.after.specs), *removed},
             new=plan.new_services,

@@ -10,16 +10,16 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.concurrency import collect_within
 from ...config.model.postgres import MEMBER_STATUS
+from ...session.context import Session
 from ...session.ssh.errors import checked
 from ...session.ssh.execute import CommandLimits
-from ...session.ssh.fleet import Fleet
 from .model import Member, MemberStatus
 
 STATUS_TIMEOUT = 8.0  # seconds, including the SSH login
 
 
 def query_members(
-    fleet: Fleet, specs: Sequence[ServiceSpec], *, skip: Collection[str] = (), timeout: float = STATUS_TIMEOUT
+    session: Session, specs: Sequence[ServiceSpec], *, skip: Collection[str] = (), timeout: float = STATUS_TIMEOUT
 ) -> tuple[Member, ...]:
     """Return the members in order, with the status of those that report one of this generation within `timeout` seconds.
 
@@ -29,7 +29,7 @@ def query_members(
     members = {member.name: member for member in map(Member, specs) if member.host and member.host not in skip}
 
     def query(name: str) -> MemberStatus | None:
-        status = try_decode(MemberStatus, run_in_member(fleet, members[name], MEMBER_STATUS, timeout=timeout))
+        status = try_decode(MemberStatus, run_in_member(session, members[name], MEMBER_STATUS, timeout=timeout))
         return status if status and status.generation == members[name].spec.generation else None
 
     statuses = collect_within(members, query, timeout)
@@ -37,7 +37,7 @@ def query_members(
 
 
 def run_in_member(
-    fleet: Fleet,
+    session: Session,
     member: Member,
     argv: Iterable[str],
     *,
@@ -50,7 +50,7 @@ def run_in_member(
     Raises:
         HostError: It failed, or took more than `timeout` seconds. In the latter case, it may still be running.
     """
-    remote = fleet[member.host]
+    remote = session[member.host]
     command = ["docker", "exec", "--interactive", naming.instance_id(member.name), *argv]
     result = remote.run(command, stdin, on_line=on_line, limit=CommandLimits(idle_timeout=timeout, total_timeout=timeout))
     checked(remote.host, result)

@@ -1,7 +1,7 @@
 """Keep the dashboard's state current with background threads.
 
 `Collector` writes to `SharedState`, and each open page waits there for changes. Every thread reads one source, and all of
-them share the SSH connections of one fleet:
+them share the SSH connections of one session:
 
 managers     blocking queries, with separate threads per manager so that a dead one does not delay the others
 hosts        load, memory, disks and clock, every few seconds
@@ -26,8 +26,9 @@ from typing import Any
 from ...common.errors import HostError, NexusError
 from ...health.history import LoggedEvent
 from ...health.model import ConsulStatus
-from ...health.queries import fetch_consul_status, manager_remotes, with_member_statuses
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...health.queries import fetch_consul_status, with_member_statuses
+from ...session.context import Session
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from ..doctor.collect import OperatorFiles, collect_diagnostics, fetch_host_diagnostics
 from ..doctor.diagnose import diagnose
@@ -83,7 +84,7 @@ class SharedState:
 
 
 class Collector:
-    """The background threads that update a `SharedState`. Call `start` inside the fleet's `with` block.
+    """The background threads that update a `SharedState`. Call `start` inside the session's `with` block.
 
     Args:
         load_files: Returns the current operator files, such as services.yml, and whether hosts.yml has changed.
@@ -92,20 +93,20 @@ class Collector:
 
     def __init__(
         self,
-        fleet: Fleet,
+        session: Session,
         state: SharedState,
         load_files: Callable[[], tuple[OperatorFiles, bool]],
         read_metrics: Callable[[Remote], str] | None = None,
     ) -> None:
-        self._fleet, self._state, self._load_files, self._read_metrics = fleet, state, load_files, read_metrics
+        self._session, self._state, self._load_files, self._read_metrics = session, state, load_files, read_metrics
         self._refresh_requested, self._stopped = Event(), Event()
         self._statuses: dict[str, tuple[float, ConsulStatus]] = {}
 
     def start(self) -> None:
-        for manager in manager_remotes(self._fleet):
+        for manager in self._session.managers:
             self._start_thread(partial(self._watch_checks, manager))
             self._start_thread(partial(self._watch_events, manager))
-        for remote in self._fleet:
+        for remote in self._session:
             self._start_thread(partial(self._poll_host, remote))
         self._start_thread(self._poll_diagnostics)
         self._start_thread(self._poll_members)
@@ -136,7 +137,7 @@ class Collector:
     def _reload_token(self) -> None:
         """Reload the token, which a first deploy or a rotation may change while the page is open."""
         with suppress(NexusError, OSError):
-            self._fleet.reload_tokens()
+            self._session.reload_tokens()
 
     def _watch_checks(self, remote: Remote) -> None:
         for _ in self._until_stopped(watch_checks(remote)):
@@ -195,14 +196,14 @@ class Collector:
     def _poll_members(self) -> None:
         while not self._stopped.is_set():
             if services := self._state.current.services:
-                statuses = with_member_statuses(self._fleet, services).member_statuses
+                statuses = with_member_statuses(self._session, services).member_statuses
                 if statuses != self._state.current.member_statuses:
                     self._state.update(partial(replace, member_statuses=statuses))
             self._stopped.wait(_MEMBER_POLL_INTERVAL if services else _MIN_QUERY_INTERVAL)
 
     def _poll_traffic(self, read_metrics: Callable[[Remote], str]) -> None:
         """Compute traffic rates over the recent samples. The counters change every 10 s, which is every second sample."""
-        balancers = self._fleet.select(self._fleet.cluster.hosts_with_role("loadbalancer"))
+        balancers = self._session.select(self._session.cluster.hosts_with_role("loadbalancer"))
         samples = deque[tuple[dict[str, Counters], float]](maxlen=_TRAFFIC_SAMPLES)
         while not self._stopped.is_set():
             counters, now = (
@@ -221,7 +222,7 @@ class Collector:
         self._state.update(lambda state: replace(state, traffic=traffic))
 
     def _watch_drills(self) -> None:
-        directory = self._fleet.cluster.state / "drills"
+        directory = self._session.cluster.state / "drills"
         known: set[Path] = set()
         while not self._stopped.is_set():
             if (files := set(directory.glob("[!.]*"))) != known:
@@ -248,9 +249,9 @@ class Collector:
     def _update_diagnostics(self) -> ProblemKeys:
         files, stale = self._load_files()
         diagnostics, records, cpu_history = (
-            collect_diagnostics(self._fleet, files),
-            read_audit_records(self._fleet),
-            read_cpu_history(self._fleet),
+            collect_diagnostics(self._session, files),
+            read_audit_records(self._session),
+            read_cpu_history(self._session),
         )
         changes: dict[str, Any] = {"diagnostics": diagnostics, "stale": stale, "diagnostics_error": ""}
         # Retain the previous value of anything that cannot be read now.

@@ -15,7 +15,7 @@ from ...health.services import ServicesHealth
 from ...session.console import output
 from ...session.console.command import command, self_argv
 from ...session.console.output import print_message
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ..doctor.collect import OperatorFiles
 from ..doctor.commands import load_doctor_inputs
 from ..monitoring.metrics import read_host_metrics
@@ -52,13 +52,13 @@ def dashboard(
             lambda: state.update(lambda current: current),
         )
     )
-    with Fleet(cluster) as fleet:
-        collector = Collector(fleet, state, lambda: _reload_inputs(inventory_, cluster, files), read_host_metrics)
+    with Session(cluster) as session:
+        collector = Collector(session, state, lambda: _reload_inputs(inventory_, cluster, files), read_host_metrics)
         app = DashboardApp(
             state,
             auth,
             runner,
-            lambda kind, name: _stream_logs(fleet, state, kind, name),
+            lambda kind, name: _stream_logs(session, state, kind, name),
             collector.refresh,
             cluster.state / "drills",
             tuple(GAMEDAY_FAULTS),
@@ -85,9 +85,9 @@ def _reload_inputs(path: str, cluster: Cluster, previous: OperatorFiles) -> tupl
     return files, current != cluster
 
 
-def _stream_logs(fleet: Fleet, state: SharedState, kind: str, name: str) -> Iterator[list[str]]:
+def _stream_logs(session: Session, state: SharedState, kind: str, name: str) -> Iterator[list[str]]:
     status = state.current.status
-    return stream_log_lines(*resolve_log_source(fleet, status.services_health if status else ServicesHealth(), kind, name))
+    return stream_log_lines(*resolve_log_source(session, status.services_health if status else ServicesHealth(), kind, name))
 
 
 def _wait_for_interrupt() -> None:

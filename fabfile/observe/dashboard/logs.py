@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from ...common.errors import InputError
 from ...health.postgres.status import replicated_databases
 from ...health.services import ServicesHealth
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.journal import JournalQuery, read_journals, service_units
 from ...session.ssh.remote import Remote
 from ..monitoring.logs import LogFormat
@@ -44,7 +44,7 @@ SELECTABLE_UNITS = (
 )
 
 
-def resolve_log_source(fleet: Fleet, health: ServicesHealth, kind: str, name: str) -> tuple[list[Remote], Sequence[str]]:
+def resolve_log_source(session: Session, health: ServicesHealth, kind: str, name: str) -> tuple[list[Remote], Sequence[str]]:
     """Return the hosts and units whose logs to read.
 
     Args:
@@ -55,17 +55,17 @@ def resolve_log_source(fleet: Fleet, health: ServicesHealth, kind: str, name: st
         InputError: There is no such service, host or unit.
     """
     host, _, unit = name.partition("/")
-    if kind == "host" and host in fleet.remotes and unit in ("", *SELECTABLE_UNITS):
-        return [fleet[host]], (unit,) if unit else _DEFAULT_HOST_UNITS
+    if kind == "host" and host in session.remotes and unit in ("", *SELECTABLE_UNITS):
+        return [session[host]], (unit,) if unit else _DEFAULT_HOST_UNITS
     service = next((s for s in health.services if s.name == name), None) if kind == "service" else None
     if service is None:
         raise InputError([f"{name}: log source not found"], "reload the page")
     if service.is_static:
-        return fleet.select(fleet.cluster.hosts_with_role("loadbalancer")), _BALANCER_UNITS
+        return session.select(session.cluster.hosts_with_role("loadbalancer")), _BALANCER_UNITS
     parts = database.services if (database := replicated_databases(health).get(name)) else (service,)
     units = [unit for part in parts for unit in service_units(part.name)]
-    placed = [fleet[host] for host in dict.fromkeys(i.host for s in parts for i in s.instances) if host in fleet.remotes]
-    return placed or fleet.select(fleet.cluster.hosts_with_role("worker")), units
+    placed = [session[host] for host in dict.fromkeys(i.host for s in parts for i in s.instances) if host in session.remotes]
+    return placed or session.select(session.cluster.hosts_with_role("worker")), units
 
 
 def stream_log_lines(remotes: Sequence[Remote], units: Sequence[str]) -> Iterator[list[str]]:

@@ -16,13 +16,12 @@ from nexus_agents.protocol.view import KvView
 from ...chaos.report import files
 from ...common.errors import NexusError
 from ...health.history import LoggedEvent, parse_events
-from ...health.queries import manager_remotes
 from ...session.audit import store as audit_store
 from ...session.audit.model import AuditRecord
 from ...session.audit.store import PendingRecords
 from ...session.consul_client.api import Consul
 from ...session.consul_client.kv import KvStore
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.remote import Remote
 from .model.metrics import parse_cpu_history
 from .model.state import DrillSummary
@@ -64,13 +63,13 @@ def watch_events(remote: Remote) -> Iterator[list[LoggedEvent]]:
         yield parse_events(values)
 
 
-def read_audit_records(fleet: Fleet) -> tuple[AuditRecord, ...] | None:
+def read_audit_records(session: Session) -> tuple[AuditRecord, ...] | None:
     """Return the audit records, including pending local ones, or None if they cannot be read."""
     try:
-        stored = audit_store.read_records(manager_remotes(fleet))
+        stored = audit_store.read_records(session.managers)
     except NexusError:
         return None
-    return tuple({record.id: record for record in (*stored, *PendingRecords(fleet.cluster.state).all())}.values())
+    return tuple({record.id: record for record in (*stored, *PendingRecords(session.cluster.state).all())}.values())
 
 
 def load_recent_drills(directory: Path) -> tuple[DrillSummary, ...]:
@@ -90,10 +89,10 @@ def load_recent_drills(directory: Path) -> tuple[DrillSummary, ...]:
     )
 
 
-def read_cpu_history(fleet: Fleet) -> dict[str, tuple[float | None, ...]]:
+def read_cpu_history(session: Session) -> dict[str, tuple[float | None, ...]]:
     """Return each host's CPU history, which its agent stores in Consul. Empty if no manager responds."""
     try:
-        values = KvStore(manager_remotes(fleet), stale=True).get_prefix(METRICS)
+        values = session.stale_store.get_prefix(METRICS)
     except NexusError:
         return {}
     return {host: parse_cpu_history(values.get(key)) for host, key in values.keys_of(METRICS).items()}

@@ -23,8 +23,9 @@ from ...common.errors import HostError
 from ...common.redaction import Redactor
 from ...common.version import VERSION
 from ...health.primary import fetch_events
+from ...session.context import Session
 from ...session.facts.paths import MANAGED_UNITS
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from ...session.workspace.vault.redaction import collect_secret_values
 from ...session.workspace.vault.store import Vault
@@ -63,7 +64,7 @@ and service names are included. Review the bundle before you share it.
 """
 
 
-def write_bundle(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, path: Path) -> None:
+def write_bundle(session: Session, diagnostics: Diagnostics, diagnosis: Diagnosis, path: Path) -> None:
     """Write the bundle to `path`, readable only by its owner.
 
     If a log or the event list cannot be fetched, the bundle contains the error instead.
@@ -71,23 +72,23 @@ def write_bundle(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, p
     Raises:
         NexusError: The vault cannot be read. Nothing is written, because the values to redact are unknown.
     """
-    redactor = Redactor(collect_secret_values(Vault(fleet.cluster.state).load(), diagnostics.specs))
+    redactor = Redactor(collect_secret_values(Vault(session.cluster.state).load(), diagnostics.specs))
     files = {"README.txt": _README.format(name=diagnosis.cluster)}
-    for name, value in _json_documents(fleet, diagnostics, diagnosis):
+    for name, value in _json_documents(session, diagnostics, diagnosis):
         files[f"{name}.json"] = json.dumps(redactor.redact_json(value), indent=1, default=str) + "\n"
-    logs, errors = for_each_host([fleet[host] for host in diagnostics.facts], _read_journal)
+    logs, errors = for_each_host([session[host] for host in diagnostics.facts], _read_journal)
     files |= {f"logs/{host}.log": redactor.redact_text(text) for host, text in logs.items()}
     files |= {f"logs/{error.host}.log": redactor.redact_text(error.message) + "\n" for error in errors}
     write_atomically(path, _pack_tarball(f"{diagnosis.cluster}-doctor", files))
 
 
-def _json_documents(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis) -> Iterator[tuple[str, object]]:
+def _json_documents(session: Session, diagnostics: Diagnostics, diagnosis: Diagnosis) -> Iterator[tuple[str, object]]:
     yield "doctor", {**diagnosis.json(), "toolkit": VERSION, "at": diagnostics.now}
     yield "status", diagnostics.health.json()
     yield "hosts", {host: _host_summary(diagnostics, host) for host in diagnostics.facts}
     yield "services", {name: _summary(spec) for name, spec in diagnostics.specs.items()}
     try:
-        yield "events", [event.json() for event in fetch_events(fleet, forever=False)][-_MAX_EVENTS:]
+        yield "events", [event.json() for event in fetch_events(session, forever=False)][-_MAX_EVENTS:]
     except HostError as error:
         yield "events", {"error": error.message}
 

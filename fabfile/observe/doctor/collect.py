@@ -35,14 +35,14 @@ from ...session.consul_client.api import Consul
 from ...session.consul_client.lock_holders import is_other_process
 from ...session.consul_client.published_services import read_published_services
 from ...session.consul_client.unknown_credentials import UnknownCredential
+from ...session.context import Session
 from ...session.facts.diagnostics import ClockOffset, HostDiagnostics, parse_host_diagnostics
 from ...session.facts.identity import read_identities
-from ...session.facts.managers import running_managers
 from ...session.facts.model import Facts
 from ...session.facts.paths import CONSUL_TLS_DIRECTORY, MESH_UNIT, PROBED_UNITS
 from ...session.network.links import Link, measure_links
 from ...session.network.sampling import sample_links
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.queries import parse_clock_offset
 from ...session.ssh.remote import Remote
 from ...session.workspace.maintenance_history import try_read_maintenance_history
@@ -73,22 +73,22 @@ class OperatorFiles:
     warnings: tuple[str, ...] = ()
 
 
-def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
+def collect_diagnostics(session: Session, files: OperatorFiles) -> Diagnostics:
     """Collect all diagnostics once. Sources that are unreachable or unreadable are omitted and raise no error."""
-    cluster = fleet.cluster
-    facts, probe_errors = fleet.probe()
-    health = cluster_health_from_facts(fleet, facts, probe_errors)
+    cluster = session.cluster
+    facts, probe_errors = session.probe()
+    health = cluster_health_from_facts(session, facts, probe_errors)
     results, query_errors = for_each_host(
-        [fleet[name] for name in facts], lambda remote: fetch_host_diagnostics(remote, whole=True)
+        [session[name] for name in facts], lambda remote: fetch_host_diagnostics(remote, whole=True)
     )
-    members = _read_members(fleet, health)
-    published = read_published_services(fleet.select(running_managers(cluster, facts)), stale=True)
+    members = _read_members(session, health)
+    published = read_published_services(session.via_running(facts).stale_store)
     specs, domains = _specs_and_domains(health, published, files.services)
     services = with_undeployed(deployed_services(published or Published()), files.services)
     maintenance, history_error = try_read_maintenance_history(cluster.state)
     state = StateDirectory(cluster.state)
     secrets = _read_or_default(Vault(cluster.state).load, None)
-    links, link_errors = _test_links(fleet, facts, secrets.mesh if secrets else {})
+    links, link_errors = _test_links(session, facts, secrets.mesh if secrets else {})
     return Diagnostics(
         health,
         time.time(),
@@ -96,7 +96,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         {name: vitals for name, (vitals, _) in results.items()},
         {error.host: error.short_reason for error in query_errors},
         {name: clock for name, (_, clock) in results.items() if clock},
-        tuple(problem for check in run_probes(fleet, health) for problem in check.problems),
+        tuple(problem for check in run_probes(session, health) for problem in check.problems),
         members,
         specs,
         domains,
@@ -107,9 +107,9 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         maintenance,
         (*files.errors, *([history_error] if history_error else ())),
         files.warnings,
-        _read_notifications(fleet, health),
-        _read_unknown_credentials(fleet, health),
-        altered_service_files=_find_altered_service_files(fleet, health, facts, secrets),
+        _read_notifications(session, health),
+        _read_unknown_credentials(session, health),
+        altered_service_files=_find_altered_service_files(session, health, facts, secrets),
         mesh_keys=_current_mesh_keys(secrets, facts),
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},
@@ -119,15 +119,15 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
 
 
 def _test_links(
-    fleet: Fleet, facts: Mapping[str, Facts], nodes: Mapping[str, MeshNode]
+    session: Session, facts: Mapping[str, Facts], nodes: Mapping[str, MeshNode]
 ) -> tuple[list[Link], list[HostError]]:
     """Test the links between the reachable hosts that have the mesh installed."""
-    cluster = fleet.cluster
+    cluster = session.cluster
     installed = {name for name, fact in facts.items() if MESH_UNIT in fact.units and fact.units[MESH_UNIT].state != "absent"}
     names = [host.name for host in cluster.hosts if host.name in installed and host.name in nodes]
     targets = sample_links(names, [host.name for host in cluster.hosts_with_role("manager")])
     addresses = {name: host_address(cluster.network, nodes[name].subnet) for name in names}
-    return measure_links(fleet, targets, addresses, _LINK_TIMEOUT, near=MAX_DATABASE_ROUND_TRIP)
+    return measure_links(session, targets, addresses, _LINK_TIMEOUT, near=MAX_DATABASE_ROUND_TRIP)
 
 
 def _current_mesh_keys(secrets: Secrets | None, facts: Mapping[str, Facts]) -> dict[str, str]:
@@ -182,12 +182,12 @@ def fetch_host_diagnostics(
     return vitals, parse_clock_offset(time_readings[0][0], started_at, time_readings[0][1]) if time_readings else None
 
 
-def _read_members(fleet: Fleet, health: ClusterHealth) -> tuple[ConsulMember, ...] | None:
+def _read_members(session: Session, health: ClusterHealth) -> tuple[ConsulMember, ...] | None:
     """Return the members as seen by the server that reported `health`, or None if it does not respond."""
     if health.consul.server is None:
         return None
     with suppress(HostError), parsing_host_data(health.consul.server, "Consul's member list"):
-        members = Consul(fleet[health.consul.server]).agent.members()
+        members = Consul(session[health.consul.server]).agent.members()
         return tuple(
             ConsulMember(
                 str(m["Name"]), str(m["Addr"]), m["Status"] == 1, str(m["Tags"].get("build", "?")).partition(":")[0]
@@ -198,33 +198,31 @@ def _read_members(fleet: Fleet, health: ClusterHealth) -> tuple[ConsulMember, ..
     return None
 
 
-def _read_notifications(fleet: Fleet, health: ClusterHealth) -> tuple[Notification, ...]:
+def _read_notifications(session: Session, health: ClusterHealth) -> tuple[Notification, ...]:
     """Return the alert outbox, or nothing if hosts.yml has no `alerts`: leftover entries are then never sent."""
-    if fleet.cluster.alerts is not None and health.consul.server and health.consul.leader:
+    if session.cluster.alerts is not None and health.consul.server and health.consul.leader:
         with suppress(HostError), parsing_host_data(health.consul.server, "the alert outbox"):
-            return read_notifications(Consul(fleet[health.consul.server]))
+            return read_notifications(Consul(session[health.consul.server]))
     return ()
 
 
-def _read_unknown_credentials(fleet: Fleet, health: ClusterHealth) -> tuple[UnknownCredential, ...]:
+def _read_unknown_credentials(session: Session, health: ClusterHealth) -> tuple[UnknownCredential, ...]:
     """Return nothing if Consul or the vault cannot be read, which other checks report."""
     if health.consul.server and health.consul.leader:
         with suppress(NexusError, OSError):
-            if secrets := Vault(fleet.cluster.state).load():
-                return find_unknown_credentials(fleet[health.consul.server], secrets)
+            if secrets := Vault(session.cluster.state).load():
+                return find_unknown_credentials(session[health.consul.server], secrets)
     return ()
 
 
 def _find_altered_service_files(
-    fleet: Fleet, health: ClusterHealth, facts: Mapping[str, Facts], secrets: Secrets | None
+    session: Session, health: ClusterHealth, facts: Mapping[str, Facts], secrets: Secrets | None
 ) -> dict[str, list[str]]:
     """Return the paths by host name. Logins are left out, because a password may have been set but not deployed yet."""
     if not (secrets and health.consul.leader):
         return {}
     deployed = {name: facts[name] for name in read_identities(facts)}
-    plan = plan_service_files(
-        fleet.cluster, deployed, fetch_published(fleet.select(running_managers(fleet.cluster, facts))), secrets
-    )
+    plan = plan_service_files(session.cluster, deployed, fetch_published(session.via_running(facts).store), secrets)
     return {name: [file.path for file in files if file.content is None] for name, files in plan.missing.items()}
 
 

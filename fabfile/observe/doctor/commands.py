@@ -21,7 +21,8 @@ from ...session.artifacts.binaries import load_pins
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory
 from ...session.console.output import confirm, print_errors, print_json, print_message, print_table, substitute_program_name
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.context import Session
+from ...session.ssh.fleet import for_each_host
 from ...session.state.discovery import discover_cluster, find_entry_points
 from ...session.state.operations import pull_state, require_state_present
 from ...session.workspace import hosts_file
@@ -41,10 +42,10 @@ _SETTLE_TIMEOUT = 30.0  # seconds for a started unit to become visible to Consul
 @command(help={"refresh": "update the hosts' package lists first, instead of using the cached lists"})
 def outdated(c: Context, refresh: bool = False, json: bool = False, inventory_: str = "", debug: bool = False) -> None:
     """List available updates for Consul, Caddy, agents and OS packages, the age of images, and pending reboots."""
-    with Fleet(load_inventory(inventory_)) as fleet:
-        diagnostics = collect_diagnostics(fleet, OperatorFiles())
-        packages, errors = for_each_host(fleet, lambda remote: fetch_package_status(remote, refresh))
-        workers = [fleet[name] for name, fact in diagnostics.facts.items() if fact.docker == "ready"]
+    with Session(load_inventory(inventory_)) as session:
+        diagnostics = collect_diagnostics(session, OperatorFiles())
+        packages, errors = for_each_host(session, lambda remote: fetch_package_status(remote, refresh))
+        workers = [session[name] for name, fact in diagnostics.facts.items() if fact.docker == "ready"]
         image_times, _ = for_each_host(workers, lambda remote: fetch_image_times(remote, diagnostics.specs.values()))
     reasons = {error.host: error.short_reason for error in errors}
     items = find_outdated(diagnostics, packages, reasons, load_pins("consul").all_versions, image_times)
@@ -77,17 +78,17 @@ def doctor(
     """Diagnose the cluster and suggest fixes, most severe first."""
     cluster, files = load_doctor_inputs(inventory_)
     target = _bundle_path(bundle)
-    with Fleet(cluster) as fleet:
-        require_state_present(fleet)
-        diagnostics = collect_diagnostics(fleet, files)
+    with Session(cluster) as session:
+        require_state_present(session)
+        diagnostics = collect_diagnostics(session, files)
         diagnosis, fixed = diagnose(diagnostics), list[str]()
         if fix and diagnosis.fixable:
             if not json:
                 show_diagnosis(diagnosis)
-            fixed = _apply_fixes(fleet, diagnostics, diagnosis, yes)
-            diagnostics, diagnosis = _recheck(fleet, files, diagnosis.fixable)
+            fixed = _apply_fixes(session, diagnostics, diagnosis, yes)
+            diagnostics, diagnosis = _recheck(session, files, diagnosis.fixable)
         if target:
-            write_bundle(fleet, diagnostics, diagnosis, target)
+            write_bundle(session, diagnostics, diagnosis, target)
         if json:
             findings = [
                 {**f.json(), "fix_steps": [substitute_program_name(step) for step in f.fix_steps]}
@@ -140,7 +141,7 @@ def _bundle_path(name: str) -> Path | None:
     return path
 
 
-def _apply_fixes(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, yes: bool) -> list[str]:
+def _apply_fixes(session: Session, diagnostics: Diagnostics, diagnosis: Diagnosis, yes: bool) -> list[str]:
     """Ask for confirmation and apply the automatic fixes. Return one line for each action taken."""
     applied: list[str] = []
 
@@ -150,21 +151,23 @@ def _apply_fixes(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, y
 
     confirm(f"Fix {'; '.join(finding.line for finding in diagnosis.fixable)}?", yes)
     errors: list[HostError] = []
-    with hold_cluster_lock(fleet, diagnostics.facts):
+    with hold_cluster_lock(session, diagnostics.facts):
         actions = {finding.auto_fix.action for finding in diagnosis.fixable if finding.auto_fix}
         if "heal" in actions:
             # Unreachable hosts are already reported as findings.
-            errors += [error for error in revert_leftover_faults(fleet, None, report)[1] if error.host in diagnostics.facts]
-        errors += start_units(fleet, diagnosis.fixable, report)
+            errors += [
+                error for error in revert_leftover_faults(session, None, report)[1] if error.host in diagnostics.facts
+            ]
+        errors += start_units(session, diagnosis.fixable, report)
     print_errors(*errors)
     return applied
 
 
-def _recheck(fleet: Fleet, files: OperatorFiles, fixed: tuple[Finding, ...]) -> tuple[Diagnostics, Diagnosis]:
+def _recheck(session: Session, files: OperatorFiles, fixed: tuple[Finding, ...]) -> tuple[Diagnostics, Diagnosis]:
     """Repeat the diagnosis until the fixed findings are gone and the result is stable, or `_SETTLE_TIMEOUT` expires."""
     fixed_lines, previous = {finding.line for finding in fixed}, None
     for _ in Attempts(_SETTLE_TIMEOUT, 1):
-        diagnostics = collect_diagnostics(fleet, files)
+        diagnostics = collect_diagnostics(session, files)
         diagnosis = diagnose(diagnostics)
         remaining = {finding.line for finding in diagnosis.problems}
         if not remaining or (remaining == previous and not remaining & fixed_lines):

@@ -11,10 +11,8 @@ from contextlib import contextmanager
 
 from ...common.errors import HostError, RefusedError
 from ...common.refusals import Refusal
-from ...session.console.output import print_message
-from ...session.consul_client.lock import cluster_lock
+from ...session.context import Session
 from ...session.facts.paths import MESH_UNIT, NETWORK_UNIT, ROUTER_UNIT
-from ...session.ssh.fleet import Fleet
 from ...session.ssh.queries import UNIT_START_TIMEOUT
 from .model import Finding
 
@@ -22,21 +20,22 @@ _START_ORDER = {NETWORK_UNIT: 0, MESH_UNIT: 1, "consul.service": 2, ROUTER_UNIT:
 
 
 @contextmanager
-def hold_cluster_lock(fleet: Fleet, hosts: Iterable[str]) -> Iterator[None]:
+def hold_cluster_lock(session: Session, hosts: Iterable[str]) -> Iterator[None]:
     """Hold the cluster lock on `hosts`, the reachable ones.
 
     Raises:
         LockBusyError: Another command holds the lock, and may be causing the findings.
-        RefusedError: No host is reachable.
+        RefusedError: No host is reachable, or one has newer agents.
     """
-    remotes = [fleet[name] for name in hosts]
+    remotes = [session[name] for name in hosts]
     if not remotes:
         raise RefusedError(Refusal.HOST_UNREACHABLE, "all hosts are unreachable, so nothing can be fixed", "inv detect")
-    with cluster_lock(remotes, "doctor --fix", print_message):
+    session.check_versions(remotes)
+    with session.cluster_lock(remotes, "doctor --fix"):
         yield
 
 
-def start_units(fleet: Fleet, findings: Iterable[Finding], report: Callable[[str], None]) -> list[HostError]:
+def start_units(session: Session, findings: Iterable[Finding], report: Callable[[str], None]) -> list[HostError]:
     """Start the units that the findings name, and return an error for each one that fails to start."""
     units = [
         (finding.auto_fix.unit, host)
@@ -47,7 +46,7 @@ def start_units(fleet: Fleet, findings: Iterable[Finding], report: Callable[[str
     errors = []
     for unit, host in sorted(units, key=lambda pair: (_START_ORDER.get(pair[0], len(_START_ORDER)), pair)):
         try:
-            remote = fleet[host]
+            remote = session[host]
             remote.run(["systemctl", "reset-failed", unit], repeat=True)  # clears systemd's start rate limit
             result = remote.run(["systemctl", "start", unit], timeout=UNIT_START_TIMEOUT, repeat=True)
             if result.code != 0:

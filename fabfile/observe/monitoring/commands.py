@@ -17,7 +17,6 @@ from ...common.refusals import Refusal
 from ...config.inventory.alerts import RULE_NAMES
 from ...config.model.cluster import Cluster
 from ...config.yaml.schema import with_suggestion
-from ...health.queries import manager_remotes
 from ...operations.hosts.commands.maintenance import parse_duration_option
 from ...operations.hosts.drain import require_host
 from ...session.audit.model import filter_records, format_record
@@ -26,7 +25,7 @@ from ...session.console.audit_hooks import record_change_start
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory, select_hosts
 from ...session.console.output import confirm, print_errors, print_json, print_message, print_table
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.journal import parse_time_option
 from ...session.state.operations import require_state_present
 from ...session.workspace.state import StateDirectory
@@ -43,9 +42,9 @@ _MAX_NOTIFICATIONS_SHOWN = 10
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show open alerts, recent notifications with their delivery status, and silences."""
     cluster = _require_alerts(load_inventory(inventory_))
-    with Fleet(cluster) as fleet:
-        require_state_present(fleet)
-        state, suppressions = alerts.read_alert_state(fleet), alerts.read_suppressions(fleet)
+    with Session(cluster) as session:
+        require_state_present(session)
+        state, suppressions = alerts.read_alert_state(session), alerts.read_suppressions(session)
     if json:
         print_json({**state.json(), "suppressed": suppressions})
         return
@@ -108,9 +107,9 @@ def send_test(c: Context, host: str = "", inventory_: str = "", json: bool = Fal
     cluster = _require_alerts(load_inventory(inventory_))
     if host:
         require_host(cluster, host)
-    with Fleet(cluster) as fleet:
+    with Session(cluster, changes=True) as session:
         record_change_start("send a test notification on every alert channel")
-        sent = alerts.send_test_notification(fleet, host, print_message)
+        sent = alerts.send_test_notification(session, host)
     if json:
         print_json({"sent": sent.sent, "pending_channels": sent.pending_channels, "failed": sent.failed})
     else:
@@ -151,15 +150,15 @@ def silence(
     if host:
         require_host(cluster, host)
     scope = (rule or "all alerts") + (f" on {host}" if host else "")
-    with Fleet(cluster) as fleet:
+    with Session(cluster, changes=True) as session:
         if end:
             record_change_start(f"end the silence of {scope}")
-            ended, others = alerts.remove_silence(fleet, rule, host)
+            ended, others = alerts.remove_silence(session, rule, host)
             print_message(f"{scope}: silence ended" if ended else f"{scope}: no matching silence found")
             _show_silences(others)
             return
         confirm(f"Silence {scope} for {for_}?", yes)
-        alerts.add_silence(fleet, seconds, reason, rule, host)
+        alerts.add_silence(session, seconds, reason, rule, host)
     options = "".join(f" --{name} {value}" for name, value in (("rule", rule), ("host", host)) if value)
     print_message(f"{scope}: silenced for {for_}; to end it early: inv alerts.silence --end{options}")
 
@@ -182,8 +181,8 @@ def metrics(
     cluster = load_inventory(inventory_)
     if prometheus:
         return _write_scrape_files(cluster, Path(prometheus).expanduser())
-    with Fleet(cluster, select_hosts(cluster, hosts)) as fleet:
-        texts, errors = read_metrics(fleet)
+    with Session(cluster, select_hosts(cluster, hosts)) as session:
+        texts, errors = read_metrics(session)
     if json:
         print_json({host: parse_metrics(text) for host, text in texts.items()})
     elif texts:
@@ -229,8 +228,8 @@ def audit(
     """Show who changed what, when, from where, and the result, oldest first. Records never contain secrets."""
     start_time = _parse_since(since)
     cluster = load_inventory(inventory_)
-    with Fleet(cluster) as fleet:
-        stored = read_records(manager_remotes(fleet))
+    with Session(cluster) as session:
+        stored = read_records(session.managers)
     records = {record.id: record for record in (*stored, *PendingRecords(cluster.state).all())}
     matching = filter_records(records.values(), start_time, host)
     if json:

@@ -24,7 +24,7 @@ from ...session.console.names import NameScope, fetch_member_names, fetch_servic
 from ...session.console.options import parse_comma_list
 from ...session.console.output import print_errors, print_message
 from ...session.console.terminal import create_console
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.journal import (
     HostReconnected,
     JournalLine,
@@ -172,21 +172,21 @@ def _show_logs(
     view = LogView(
         max(len(host.name) for host in selected), as_json, follow, fetch_service_scope(cluster).owners if as_json else {}
     )
-    with Fleet(cluster, selected) as fleet:
+    with Session(cluster, selected) as session:
         started = time.monotonic()
-        result = read_journals(fleet, query)
+        result = read_journals(session, query)
         may_hide_typo = not result.lines or len(services) + len(units) > 1
         if services and may_hide_typo and not result.errors:
-            _require_known_services(fleet, services, fetch_service_scope(cluster, env))
+            _require_known_services(session, services, fetch_service_scope(cluster, env))
         for line in result.lines:
             view.show(line)
         print_errors(*result.errors)
         if follow:
-            _follow_logs(fleet, query, result, started, view)
+            _follow_logs(session, query, result, started, view)
         if result.errors:  # some lines may be missing
             raise Exit(code=1)
         if not result.lines:
-            _report_no_lines(fleet, units)
+            _report_no_lines(session, units)
 
 
 def _own_services(scope: NameScope) -> tuple[str, ...]:
@@ -218,9 +218,9 @@ def _build_log_query(units: list[str], lines: int, since: str, until: str, grep:
     return JournalQuery(units, limit, parse_time_option(since), grep, parse_time_option(until, "--until"), priority)
 
 
-def _follow_logs(fleet: Fleet, query: JournalQuery, result: JournalResult, started: float, view: LogView) -> None:
+def _follow_logs(session: Session, query: JournalQuery, result: JournalResult, started: float, view: LogView) -> None:
     """Print new lines until Ctrl-C. Exit with code 1 if every host rejects the query."""
-    for event in follow_journals_in_order(fleet, query, result, started):
+    for event in follow_journals_in_order(session, query, result, started):
         if isinstance(event, JournalLine):
             view.show(event)
         elif isinstance(event, HostReconnected):
@@ -230,10 +230,10 @@ def _follow_logs(fleet: Fleet, query: JournalQuery, result: JournalResult, start
     raise Exit(code=1)
 
 
-def _require_known_services(fleet: Fleet, names: list[str], scope: NameScope) -> None:
+def _require_known_services(session: Session, names: list[str], scope: NameScope) -> None:
     """Raise InputError for a name that is not deployed and has never logged. A removed service keeps its logs."""
     for name in (name for name in names if name not in scope.owners):
-        past = read_journals(fleet, JournalQuery(service_units(name), 1))
+        past = read_journals(session, JournalQuery(service_units(name), 1))
         if not (past.lines or past.errors):
             # The scope is also empty if no manager responds.
             problem = f"{name}: service not found" if scope.owners else f"{name}: no logs of such a service were found"
@@ -241,11 +241,11 @@ def _require_known_services(fleet: Fleet, names: list[str], scope: NameScope) ->
             raise InputError([f"{problem}; {suggestion}" if suggestion else problem], "inv service.list")
 
 
-def _report_no_lines(fleet: Fleet, units: list[str]) -> None:
+def _report_no_lines(session: Session, units: list[str]) -> None:
     """Report an empty result. For a misspelled unit, `find_unit` raises an error that suggests similar names."""
     for unit in units:
         if not any(character in unit for character in "*?["):
-            find_unit(fleet, unit)
+            find_unit(session, unit)
     print_message("no matching log lines; try an earlier --since, or fewer filters")
 
 

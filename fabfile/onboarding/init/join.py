@@ -15,27 +15,26 @@ from ...config.model.application import list_applications
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Published
 from ...config.services.keys.application import validate_app_name
-from ...health.queries import manager_remotes
 from ...session.consul_client.published_services import read_published_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.discovery import discover_cluster
 from ...session.workspace.services_file import SERVICES_FILE, load_application
 from ..importers.writer import render_application_keys
 from .model import ANY_DOMAIN, Application, Request
 
 
-def find_cluster(request: Request, servers: Cluster, env: Mapping[str, str]) -> Cluster:
+def find_cluster(request: Request, entry_points: Cluster, env: Mapping[str, str]) -> Cluster:
     """Discover the cluster that the requested servers belong to, and cache its state.
 
     Raises RefusedError if none of the servers is a manager.
     """
     try:
-        cluster, _ = discover_cluster(replace(servers, has_hosts_file=False), env, request.directory)
+        cluster, _ = discover_cluster(replace(entry_points, has_hosts_file=False), env, request.directory)
     except RefusedError as error:
         if error.reason is Refusal.UNKNOWN_CLUSTER:
             error.hint = "to add an application to this cluster, specify one of its managers"
         raise
-    return replace(cluster, hosts=tuple(replace(host, key=servers.hosts[0].key) for host in cluster.hosts))
+    return replace(cluster, hosts=tuple(replace(host, key=entry_points.hosts[0].key) for host in cluster.hosts))
 
 
 def add_application(request: Request, cluster: Cluster, application: Application) -> None:
@@ -70,8 +69,8 @@ def _choose_name(name: str, cluster: Cluster) -> str:
         validate_app_name(name)
     except Invalid as error:
         raise InputError([f"{name} {error.msg}"], "name the application with --name") from None
-    with Fleet(cluster) as fleet:
-        published = read_published_services(manager_remotes(fleet), stale=True) or Published()
+    with Session(cluster) as session:
+        published = read_published_services(session.stale_store) or Published()
     if any(application.name == name for application in list_applications(published)):
         message = f"the cluster {cluster.name} already has an application named {name}"
         hint = f"if this is its directory, restore its {SERVICES_FILE}; otherwise choose another name with --name"

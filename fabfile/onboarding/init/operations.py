@@ -23,13 +23,14 @@ from ...config.model.service import VOLUMES_DIRECTORY
 from ...config.placement.capacity import Workload
 from ...deploy.plan.checks import check_host_requirements, require_reachable
 from ...health.endpoints import public_address, route_url
-from ...health.queries import fetch_services_health, manager_remotes
+from ...health.queries import fetch_services_health
 from ...operations.hosts.trust import trust_host
 from ...session.console.output import prompt_with_default
+from ...session.context import Session
 from ...session.facts.identity import read_identities, resolve_cluster_id
 from ...session.facts.model import Facts
 from ...session.ssh.errors import login_settings
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.openssh import resolve_ssh_settings
 from ...session.ssh.remote import Remote
 from ...session.state.operations import ClusterVault, pull_state
@@ -217,12 +218,12 @@ def _probe(cluster: Cluster, hosts: Sequence[Host]) -> tuple[dict[str, Facts], d
     def list_ports(remote: Remote) -> set[int]:
         return inventory.parse_listening_ports(remote.run(["ss", "-Hltn"]).stdout.decode(errors="replace"))
 
-    with Fleet(cluster, hosts) as fleet:
-        facts, errors = fleet.probe()
+    with Session(cluster, hosts) as session:
+        facts, errors = session.probe()
         require_reachable(errors)
         inventory.check_distinct(hosts, facts)
         check_host_requirements(facts)
-        return facts, for_each_host(fleet, list_ports)[0]  # the ports are only advisory, so errors are ignored
+        return facts, for_each_host(session, list_ports)[0]  # the ports are only advisory, so errors are ignored
 
 
 def _supports_standbys(cluster: Cluster, hosts: Sequence[Host]) -> bool:
@@ -230,8 +231,8 @@ def _supports_standbys(cluster: Cluster, hosts: Sequence[Host]) -> bool:
     workers = [host for host in hosts if host.has_role("worker")]
     if sum(host.has_role("manager") for host in hosts) < MIN_MANAGERS or len(workers) < MIN_SERVERS:
         return False
-    with Fleet(cluster, workers) as fleet:
-        images = fetch_images(fleet, DEFAULT_APP, ()).values()
+    with Session(cluster, workers) as session:
+        images = fetch_images(session, DEFAULT_APP, ()).values()
     lacking = {Requirement.BTRFS, Requirement.LOOP, Requirement.FILESYSTEM}  # a deploy installs the other requirements
     return sum(lacking.isdisjoint(image.lacks) and image.usable >= MIN_IMAGE_SIZE for image in images) >= MIN_SERVERS
 
@@ -240,16 +241,16 @@ def _list_stored_volumes(cluster: Cluster, workers: Sequence[Host]) -> set[str]:
     """Return the volumes on the reachable workers' disks, which include those that a destroyed cluster has left behind."""
     if len(workers) < MIN_SERVERS:  # no volume gets a standby
         return set()
-    with Fleet(cluster, workers) as fleet:
-        listings, _ = for_each_host(fleet, lambda remote: remote.run(["ls", VOLUMES_DIRECTORY], repeat=True))
+    with Session(cluster, workers) as session:
+        listings, _ = for_each_host(session, lambda remote: remote.run(["ls", VOLUMES_DIRECTORY], repeat=True))
     return {name for listing in listings.values() for name in listing.stdout.decode("utf-8", "replace").split()}
 
 
 def _fetch_workload(cluster: Cluster, facts: Mapping[str, Facts]) -> Workload:
     """Return the cluster's current workload. It is empty before the first deploy, or if Consul does not respond."""
     if read_identities(facts):
-        with suppress(HostError), Fleet(cluster) as fleet:
-            return fetch_services_health(manager_remotes(fleet)).workload
+        with suppress(HostError), Session(cluster) as session:
+            return fetch_services_health(session).workload
     return Workload()
 
 

@@ -9,13 +9,13 @@ from invoke.context import Context
 from ...common.formatting import format_bytes, pluralize
 from ...config.model.application import ApplicationState, list_applications
 from ...config.services.environments import NAME_VARIABLE
-from ...health.queries import fetch_services_health, manager_remotes
+from ...health.queries import fetch_services_health
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory
 from ...session.console.options import check_environment
 from ...session.console.output import confirm_by_name, print_json, print_message, print_table
 from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.inventory import require_deployed_hosts
 from ...session.state.operations import require_state_present
 from ...storage.volumes.risk_review import review_risks
@@ -26,10 +26,10 @@ from .model import COLUMNS, ApplicationSummary
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List the cluster's applications, with their domains and deployed commits."""
-    with Fleet(load_inventory(inventory_)) as fleet:
-        require_state_present(fleet)
-        health = fetch_services_health(manager_remotes(fleet))
-        applications = list_applications(fetch_published_services(manager_remotes(fleet)))
+    with Session(load_inventory(inventory_)) as session:
+        require_state_present(session)
+        health = fetch_services_health(session)
+        applications = list_applications(fetch_published_services(session.store))
     summaries = [ApplicationSummary.of(application, health) for application in applications]
     if json:
         print_json([summary.json() for summary in summaries])
@@ -58,20 +58,20 @@ def remove(
     """Stop an application and remove its services and routes. Safe to re-run if interrupted."""
     cluster = load_inventory(inventory_)
     require_deployed_hosts(cluster)
-    with Fleet(cluster) as fleet:
-        require_state_present(fleet)
-        removal = operations.plan_removal(fleet, name, delete_volumes=volumes)
+    with Session(cluster, changes=True) as session:
+        require_state_present(session)
+        removal = operations.plan_removal(session, name, delete_volumes=volumes)
         check_environment(_environment_of(removal.application), "name the application of that environment")
         if not (removal.application.service_names or removal.is_complete):
             print_message(f"nothing changed: {name} is removed; to delete its data: inv app.remove {name} --volumes")
             return
-        deploy = operations.plan_empty_deploy(fleet, removal.application)
+        deploy = operations.plan_empty_deploy(session, removal.application)
         _show_removal(removal)
         risks = operations.removal_risks(removal.application, deploy.data_risks if deploy else (), delete_volumes=volumes)
         accepted = review_risks(risks, accept_risk, yes=yes)
         subject = f"{name} and its data" if volumes else name
         confirm_by_name(f"Remove {subject} from cluster {cluster.name}{accepted}?", name, yes)
-        operations.remove_application(fleet, removal, deploy)
+        operations.remove_application(session, removal, deploy)
     remainder = "" if removal.is_complete else f"; to delete its volumes and secrets: inv app.remove {name} --volumes"
     print_message(f"removed {name}{remainder}")
 

@@ -19,12 +19,10 @@ from ...deploy.operations import DeployRequest, prepare_deploy
 from ...deploy.plan.model import DeployPlan
 from ...deploy.progress_views import create_progress
 from ...deploy.publish import fetch_application
-from ...health.queries import manager_remotes
 from ...session.console.output import print_message
-from ...session.consul_client.application_lock import application_lock
-from ...session.consul_client.kv import Delete, KvStore
+from ...session.consul_client.kv import Delete
 from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.inventory import load_deployed_cluster
 from ...session.state.operations import ClusterVault
 from ...session.workspace.vault.service_secrets import app_secret_names, delete_secrets
@@ -53,15 +51,15 @@ class Removal:
     is_complete: bool
 
 
-def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
+def plan_removal(session: Session, name: str, *, delete_volumes: bool) -> Removal:
     """Find the application and its data. Changes nothing.
 
     Raises:
         InputError: There is no such application.
         RefusedError: Its volumes are to be deleted, but one is on an unreachable host.
     """
-    applications = {app.name: app for app in list_applications(fetch_published_services(manager_remotes(fleet)))}
-    secrets = app_secret_names(fleet.cluster, name, load_deployed_cluster(fleet.cluster))
+    applications = {app.name: app for app in list_applications(fetch_published_services(session.store))}
+    secrets = app_secret_names(session.cluster, name, load_deployed_cluster(session.cluster))
     if name not in applications:
         if delete_volumes and secrets:  # its first deploy failed, or never ran
             return Removal(ApplicationState(name=name), (), secrets, is_complete=True)
@@ -72,12 +70,12 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     mounts = [mount for spec in applications[name].specs.values() for mount in spec.volumes]
     if not (volumes := set(applications[name].volumes) - (others - {mount.source for mount in mounts})):
         return Removal(applications[name], (), secrets, is_complete=delete_volumes or not secrets)
-    survey, _ = survey_volumes(fleet, Services(), app=name)
+    survey, _ = survey_volumes(session, Services(), app=name)
     copies = {d.name for d in survey.directories if (copy := OLD_COPY_PATTERN.fullmatch(d.name)) and copy["name"] in volumes}
     found = {(d.name, d.host): d for d in survey.directories if d.name in volumes | (copies - others)}
     for placement in (survey.placements[volume] for volume in sorted(volumes) if volume in survey.placements):
         found.setdefault((placement.name, placement.host), VolumeDirectory(placement.name, placement.host))
-    for host in (host.name for host in fleet.cluster.hosts_with_role("worker") if host.name in survey.unreachable):
+    for host in (host.name for host in session.cluster.hosts_with_role("worker") if host.name in survey.unreachable):
         replicated = {volume for volume in volumes if host in members_by_host(survey.specs, volume)}
         for volume in sorted(replicated | (volumes - survey.placements.keys())):  # `replicas: all` has no placement
             found[volume, host] = VolumeDirectory(volume, host)
@@ -89,12 +87,12 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     return Removal(applications[name], tuple(found.values()), secrets, is_complete=delete_volumes or not (found or secrets))
 
 
-def plan_empty_deploy(fleet: Fleet, before: ApplicationState) -> DeployPlan | None:
+def plan_empty_deploy(session: Session, before: ApplicationState) -> DeployPlan | None:
     """Plan the deploy that removes the services, or return None if it was never deployed. Raises OutdatedPlanError."""
     if not (before.record or before.service_names):
         return None
     services = Services(app=before.name, environment=before.record.environment if before.record else "")
-    deploy = prepare_deploy(fleet, DeployRequest(command=f"app.remove {before.name}", services=services))
+    deploy = prepare_deploy(session, DeployRequest(command=f"app.remove {before.name}", services=services))
     if not deploy.application or deploy.application.before != before:
         raise OutdatedPlanError(f"the application {before.name}")
     return deploy
@@ -114,7 +112,7 @@ def removal_risks(application: ApplicationState, risks: Sequence[DataRisk], *, d
     ]
 
 
-def remove_application(fleet: Fleet, removal: Removal, deploy: DeployPlan | None) -> None:
+def remove_application(session: Session, removal: Removal, deploy: DeployPlan | None) -> None:
     """Apply a confirmed removal, and the result of `plan_empty_deploy`.
 
     Raises:
@@ -124,33 +122,32 @@ def remove_application(fleet: Fleet, removal: Removal, deploy: DeployPlan | None
     before = removal.application
     command = f"app.remove {before.name}"
     if deploy and deploy.application:
-        apply_application(fleet, deploy, deploy.application, command, create_progress())
+        apply_application(session, deploy, deploy.application, command, create_progress())
     if removal.is_complete:
         for directory in removal.directories:
-            _delete_volume(fleet, before, directory, command)
-        _forget(fleet, before, removal.secrets, command)
+            _delete_volume(session, before, directory, command)
+        _forget(session, before, removal.secrets, command)
 
 
-def _delete_volume(fleet: Fleet, application: ApplicationState, directory: VolumeDirectory, command: str) -> None:
-    survey, servers = survey_volumes(fleet, Services(), directory.name)
+def _delete_volume(session: Session, application: ApplicationState, directory: VolumeDirectory, command: str) -> None:
+    survey, reachable = survey_volumes(session, Services(), directory.name)
     if directory.host in survey.free:  # an instance may take long to stop after the primary has withdrawn it
         seconds = max((spec.stop_timeout + spec.drain_timeout for spec in application.specs.values()), default=0)
         wait_until_unused(
-            fleet[directory.host], directory.name, VolumeUsers(list(application.specs), seconds), print_message
+            session[directory.host], directory.name, VolumeUsers(list(application.specs), seconds), print_message
         )
-    context = VolumeContext(fleet, servers, survey, f"{command} --volumes", print_message, Services())
+    context = VolumeContext(reachable, survey, f"{command} --volumes", Services())
     remove_volume(context, *volume_checks.plan_removal(survey, directory.name, directory.host))
     print_message(f"{directory.name}: deleted from {directory.host}")
 
 
-def _forget(fleet: Fleet, application: ApplicationState, secrets: Sequence[str], command: str) -> None:
+def _forget(session: Session, application: ApplicationState, secrets: Sequence[str], command: str) -> None:
     """Delete the secrets, and then the record, through which an interrupted removal is found again."""
-    servers = manager_remotes(fleet)
-    with application_lock(servers, application.name, command, print_message) as lock:
-        if fetch_application(servers, application.name).service_names:
+    with session.application_lock(application.name, command) as lock:
+        if fetch_application(session.store, application.name).service_names:
             raise OutdatedPlanError(f"the application {application.name}")
-        delete_secrets(fleet.cluster, secrets, application.name, vault=ClusterVault(fleet.cluster))
-        store = KvStore(servers)
+        delete_secrets(session.cluster, secrets, application.name, vault=ClusterVault(session.cluster))
+        store = session.store
         for service in application.service_names:
             store.delete(keys.PREVIOUS_VERSIONS.of(service))
         store.transact((lock.fence, Delete(keys.APPLICATIONS.of(application.name))))

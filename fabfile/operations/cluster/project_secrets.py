@@ -24,10 +24,8 @@ from ...config.model.secrets import ServiceSecret
 from ...config.model.service import Published, Services
 from ...config.services.conflicts import find_identity_conflict
 from ...config.services.keys.secrets import instance_secret_names, services_by_secret
-from ...health.queries import manager_remotes
-from ...session.consul_client.kv import KvStore
 from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.cache import read_cached_state
 from ...session.state.inventory import load_deployed_cluster
 from ...session.workspace.editing import read_config_text
@@ -115,8 +113,8 @@ def fetch_deployed_users(cluster: Cluster, app: str, name: str) -> tuple[str, ..
     """Return the deployed services and settings that use a secret. Raises HostError if Consul does not respond."""
     if read_cached_state(cluster.state) is None:
         return ()
-    with Fleet(cluster) as fleet:
-        published = fetch_published_services(manager_remotes(fleet))
+    with Session(cluster) as session:
+        published = fetch_published_services(session.store)
     settings = inventory_uses_of_secret(load_deployed_cluster(cluster), name) if app == DEFAULT_APP else ()
     return (*services_using_secret(published, app, name), *settings)
 
@@ -133,8 +131,8 @@ def _require_own_name(cluster: Cluster, app: str, environment: str) -> None:
     """Raise InputError if the name is another application's, as `shop --env api` is that of a deployed `shop-api`."""
     if "-" not in app:
         return
-    with Fleet(cluster) as fleet, suppress(HostError):  # secrets can be set before the first deploy, and without Consul
-        record = KvStore(manager_remotes(fleet)).read(keys.APPLICATIONS.of(app))
+    with Session(cluster) as session, suppress(HostError):  # secrets can be set before the first deploy, and without Consul
+        record = session.store.read(keys.APPLICATIONS.of(app))
         deployed = Services(app=app, environment=record.environment if record else environment)
         if errors := find_identity_conflict(Services(app=app, environment=environment), deployed):
             raise InputError([error.render(SERVICES_FILE) for error in errors], "inv app.list shows the applications")

@@ -27,12 +27,11 @@ from ...deploy.plan.observe import observe_cluster
 from ...deploy.rollout.existing_backups import hold_empty_directories
 from ...deploy.steps.standby import apply_standby, own_standby, with_standbys
 from ...deploy.wait import wait_for_services
-from ...health.queries import manager_remotes
 from ...session.console.output import confirm, print_message, print_table, print_warnings
-from ...session.consul_client.kv import Delete, KvStore
+from ...session.consul_client.kv import Delete
 from ...session.consul_client.ownership import read_ownership
 from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.workspace.state import StateDirectory
 from ...storage.backups.model import RecoveryPoint
 from ...storage.backups.restore import allow_empty_start, finish_restore, plan_restore, prepare_plan, restore_volume
@@ -101,32 +100,32 @@ def recover_application(cluster: Cluster, services: Services, accepted: Collecti
         Exit: A service did not become ready, or its URL responds with a server error.
     """
     request = DeployRequest(command=_COMMAND, services=services, plans_standbys=False)
-    with Fleet(cluster) as fleet:
-        servers, stopped = manager_remotes(fleet), _fetch_recovery_stops(fleet, services.app)
-        if not stopped and read_ownership(servers).is_owner:
+    with Session(cluster, changes=True) as session:
+        stopped = _fetch_recovery_stops(session, services.app)
+        if not stopped and read_ownership(session.store).is_owner:
             message = f"the application {services.app} is not waiting for a recovery"
             raise RefusedError(Refusal.NOT_CONFIGURED, message, "inv deploy; to undo a mistake: inv volume.restore")
-        _forget_versions(fleet, stopped)
-        deploy = prepare_deploy(fleet, request)
+        _forget_versions(session, stopped)
+        deploy = prepare_deploy(session, request)
         assert deploy.application is not None  # noqa: S101  the request has services
-        volumes = _plan_volumes(fleet, deploy.application)
+        volumes = _plan_volumes(session, deploy.application)
         _confirm(deploy.application, volumes, deploy.data_risks, accepted, yes)
-        stop_for_recovery(servers, [service.name for service in deploy.application.new_services])
-        plan = publish_stopped(fleet, deploy, deploy.application, _COMMAND, request.progress)
+        stop_for_recovery(session.store, [service.name for service in deploy.application.new_services])
+        plan = publish_stopped(session, deploy, deploy.application, _COMMAND, request.progress)
         for volume in sorted(volumes, key=lambda volume: volume.refusal is not None):
             _recover_volume(cluster, volume)
-        _create_standby(fleet, request, plan)
-        _start(fleet, plan)
+        _create_standby(session, request, plan)
+        _start(session, plan)
     return volumes
 
 
-def _fetch_recovery_stops(fleet: Fleet, app: str) -> list[str]:
-    published = fetch_published_services(manager_remotes(fleet))
+def _fetch_recovery_stops(session: Session, app: str) -> list[str]:
+    published = fetch_published_services(session.store)
     names = application_in(published, app).specs
     return [name for name, stop in published.stops.items() if stop.for_recovery and name in names]
 
 
-def _forget_versions(fleet: Fleet, services: Collection[str]) -> None:
+def _forget_versions(session: Session, services: Collection[str]) -> None:
     """Delete the services' records of earlier versions and of release commands from Consul.
 
     The earlier versions' images were lost with the hosts, and the restored data may predate the last release command.
@@ -134,17 +133,17 @@ def _forget_versions(fleet: Fleet, services: Collection[str]) -> None:
     for name in services:
         versions: tuple[str, ...] = (keys.PREVIOUS_VERSIONS.of(name), keys.APPROVED_VERSIONS.of(name))
         releases: tuple[str, ...] = (keys.RELEASES.of(name), keys.UNDONE_RELEASES.of(name))
-        KvStore(manager_remotes(fleet)).transact([Delete(key) for key in (*versions, *releases)])
+        session.store.transact([Delete(key) for key in (*versions, *releases)])
 
 
-def _plan_volumes(fleet: Fleet, plan: ApplicationPlan) -> list[VolumeRecovery]:
+def _plan_volumes(session: Session, plan: ApplicationPlan) -> list[VolumeRecovery]:
     """Plan each volume's restore. Raises RefusedError if a volume's only backup may be in an unreadable repository."""
-    specs, servers, found = plan.after.specs.values(), manager_remotes(fleet), []
+    specs, found = plan.after.specs.values(), []
     names = sorted({name for spec in specs for name in (*spec.pinned_volumes, *named_volumes(spec, "per-host"))})
-    stops = fetch_published_services(servers).stops
+    stops = fetch_published_services(session.store).stops
     in_use = {name for spec in plan.before.specs.values() if spec.name not in stops for name in spec.pinned_volumes}
-    hold_empty_directories(servers, fleet.select(fleet.cluster.hosts_with_role("worker")), set(names) - in_use)
-    with open_context(fleet.cluster, _COMMAND, read_only=True) as context:
+    hold_empty_directories(session.store, session.select(session.cluster.hosts_with_role("worker")), set(names) - in_use)
+    with open_context(session.cluster, _COMMAND, read_only=True) as context:
         survey = context.survey
         for name in names:
             placement = survey.placement(name)
@@ -207,7 +206,7 @@ def _recover_volume(cluster: Cluster, volume: VolumeRecovery) -> None:
         finish_restore(context, name)
 
 
-def _create_standby(fleet: Fleet, request: DeployRequest, plan: ApplicationPlan) -> None:
+def _create_standby(session: Session, request: DeployRequest, plan: ApplicationPlan) -> None:
     """Create the standby of the restored volumes while the services are still stopped.
 
     A failure is only a warning, because it must not delay the start of the services.
@@ -215,20 +214,20 @@ def _create_standby(fleet: Fleet, request: DeployRequest, plan: ApplicationPlan)
     if not plan.services.standby_volumes:
         return
     try:
-        observed = observe_cluster(fleet, (), print_message)
-        standby = own_standby(with_standbys(fleet, DeployPlan(fleet.cluster, observed, application=plan)))
+        observed = observe_cluster(session, ())
+        standby = own_standby(with_standbys(session, DeployPlan(session.cluster, observed, application=plan)))
         if standby and not standby.risks:
             with request.progress.running():
-                apply_standby(fleet, manager_remotes(fleet), standby, (), request.progress)
+                apply_standby(session, standby, (), request.progress)
     except NexusError as error:
         print_message(f"warning: the volumes have no standby yet: {error.first_line}; run inv deploy")
 
 
-def _start(fleet: Fleet, plan: ApplicationPlan) -> None:
-    if stopped := _fetch_recovery_stops(fleet, plan.after.name):
-        _forget_versions(fleet, stopped)  # the deploy has saved the snapshot's versions
-        resume_services(fleet, plan.after, stopped, _COMMAND)
-    wait_for_services(fleet, plan.services, set(plan.after.specs))
-    StateDirectory(fleet.cluster.state).save_verified_at(time.time())
-    if any(is_failure(plan, finding) for finding in check_application_works(fleet, plan, (), has_changes=True)):
+def _start(session: Session, plan: ApplicationPlan) -> None:
+    if stopped := _fetch_recovery_stops(session, plan.after.name):
+        _forget_versions(session, stopped)  # the deploy has saved the snapshot's versions
+        resume_services(session, plan.after, stopped, _COMMAND)
+    wait_for_services(session, plan.services, set(plan.after.specs))
+    StateDirectory(session.cluster.state).save_verified_at(time.time())
+    if any(is_failure(plan, finding) for finding in check_application_works(session, plan, (), has_changes=True)):
         raise Exit(code=1)

@@ -24,15 +24,15 @@ from ...config.services.certificate_limits import recovery_warnings
 from ...deploy.operations import DeployRequest, apply_deploy, prepare_deploy
 from ...deploy.rollout.existing_backups import refuse_earlier_cluster
 from ...deploy.rollout.new_managers import read_service_keys, require_no_orphaned_workers
-from ...health.queries import manager_remotes
 from ...session.console.output import confirm, print_message, print_warnings
 from ...session.consul_client import lock
 from ...session.consul_client.ownership import read_ownership
 from ...session.consul_client.published_services import parse_published
 from ...session.consul_client.snapshot_format import parse_snapshot
 from ...session.consul_client.snapshots import LATEST_SNAPSHOT
+from ...session.context import Session
 from ...session.facts.identity import original_id, read_identities
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from ...session.state.cache import read_cached_state
 from ...session.state.copies import read_copy
@@ -72,9 +72,9 @@ def adopt_hosts(cluster: Cluster, files: Mapping[str, bytes], file: Path, *, yes
         RefusedError: A host belongs to any other cluster, or to one that has taken over.
         MultipleErrors: A host is unreachable.
     """
-    with Fleet(cluster) as fleet:
-        if used := _read_cluster_ids(fleet):
-            _require_own_recovery(fleet, used)
+    with Session(cluster) as session:
+        if used := _read_cluster_ids(session):
+            _require_own_recovery(session, used)
             print_message(f"continuing the recovery of {cluster.name}")
             return
     if os.environ.get("NEXUS_STATE") and has_state(cluster.state):
@@ -88,22 +88,22 @@ def adopt_hosts(cluster: Cluster, files: Mapping[str, bytes], file: Path, *, yes
         print_message(f"the previous secrets are saved in {display_path(saved)}")
 
 
-def _read_cluster_ids(fleet: Fleet) -> dict[str, str]:
+def _read_cluster_ids(session: Session) -> dict[str, str]:
     """Return the cluster ID of each host that has one. A manager gets the cluster's state before its identity."""
-    facts, errors = fleet.probe()
+    facts, errors = session.probe()
     if not errors:
-        copies, errors = for_each_host(manager_remotes(fleet), read_copy)
+        copies, errors = for_each_host(session.managers, read_copy)
     if errors:
         raise MultipleErrors(errors)
     stored = {name: copy.state.cluster_id for name, copy in copies.items() if copy.state}
     return stored | {name: identity.id for name, identity in read_identities(facts).items()}
 
 
-def _require_own_recovery(fleet: Fleet, used: Mapping[str, str]) -> None:
-    cluster = fleet.cluster
+def _require_own_recovery(session: Session, used: Mapping[str, str]) -> None:
+    cluster = session.cluster
     own, cached = StateDirectory(cluster.state).cluster_id or "", read_cached_state(cluster.state)
     # Production may itself be a recovered copy, so the ID is not enough. The inventory is stored once Consul runs.
-    is_recovering = own != original_id(own) and not (cached and cached.inventory and _is_production(fleet))
+    is_recovering = own != original_id(own) and not (cached and cached.inventory and _is_production(session))
     if names := ", ".join(name for name, found in used.items() if found != own or not is_recovering):
         raise RefusedError(
             Refusal.OTHER_CLUSTER,
@@ -113,10 +113,10 @@ def _require_own_recovery(fleet: Fleet, used: Mapping[str, str]) -> None:
         )
 
 
-def _is_production(fleet: Fleet) -> bool:
+def _is_production(session: Session) -> bool:
     """Without an answer from Consul, it must be assumed."""
     with suppress(HostError):
-        return read_ownership(manager_remotes(fleet)).state is not OwnershipState.RECOVERED
+        return read_ownership(session.store).state is not OwnershipState.RECOVERED
     return True
 
 
@@ -130,43 +130,48 @@ def restore_cluster(cluster: Cluster, services: Services, accepted: Collection[s
         show_risks(risks)
         accept_risks(risks, {risk.id for risk in risks} & {*accepted}, yes=yes)
 
-    with Fleet(cluster) as fleet:
-        managers, cached = manager_remotes(fleet), read_cached_state(cluster.state)
-        is_restored = bool(cached and cached.inventory) and keys.DESIRED_SERVICES in read_service_keys(managers)
-        if not is_restored:
-            _deploy_hosts(fleet, services)
-        with after_changes(HOSTS_ARE_SET_UP), lock.cluster_lock(managers, "recover", print_message, wait=lock.Wait.ALWAYS):
+    with Session(cluster) as session:
+        cached = read_cached_state(cluster.state)
+        is_restored = bool(cached and cached.inventory) and keys.DESIRED_SERVICES in read_service_keys(session.store)
+        if is_restored:
+            session.check_versions()
+        else:
+            _deploy_hosts(session, services)
+        with (
+            after_changes(HOSTS_ARE_SET_UP),
+            session.cluster_lock(session.managers, "recover", wait=lock.Wait.ALWAYS),
+        ):
             if is_restored:
-                complete_restore(fleet, managers, load_secrets(cluster), print_message)
+                complete_restore(session, load_secrets(cluster))
             else:
-                _restore_stopped(fleet, managers, review)
+                _restore_stopped(session, review)
 
 
-def _deploy_hosts(fleet: Fleet, services: Services) -> None:
+def _deploy_hosts(session: Session, services: Services) -> None:
     """Deploy the hosts without the application.
 
     The application is planned too, so that a failed build or a missing secret stops the command before any host changes.
     """
-    print_warnings(recovery_warnings(fleet.cluster, desired_routes(services).routes))
+    print_warnings(recovery_warnings(session.cluster, desired_routes(services).routes))
     application = services if services.source else None
-    request = DeployRequest(command="recover", hosts=fleet.cluster.hosts, services=application, plans_standbys=False)
+    request = DeployRequest(command="recover", hosts=session.cluster.hosts, services=application, plans_standbys=False)
     while True:
-        plan = prepare_deploy(fleet, request)
+        plan = prepare_deploy(session, request)
         hosts = plan.hosts and replace(plan.hosts, backup_changes=())  # the restore publishes the repositories
         with suppress(OutdatedPlanError):  # a host was still applying the changes of a killed attempt
-            apply_deploy(fleet, replace(plan, hosts=hosts, application=None), request)
+            apply_deploy(session, replace(plan, hosts=hosts, application=None), request)
             break
     try:
-        refuse_earlier_cluster(manager_remotes(fleet), load_secrets(fleet.cluster))
+        refuse_earlier_cluster(session, load_secrets(session.cluster))
     except RefusedError as error:
         if error.reason is not Refusal.BACKUPS_EXIST:
             raise
 
 
-def _restore_stopped(fleet: Fleet, managers: Sequence[Remote], review: Callable[[Sequence[DataRisk]], None]) -> None:
-    require_no_orphaned_workers(read_service_keys(managers), fleet.select(fleet.cluster.hosts_with_role("worker")))
+def _restore_stopped(session: Session, review: Callable[[Sequence[DataRisk]], None]) -> None:
+    require_no_orphaned_workers(read_service_keys(session.store), session.select(session.cluster.hosts_with_role("worker")))
     print_message("the hosts are ready; restoring the cluster's state, with every service stopped")
-    snapshot = parse_snapshot(download_repository_snapshot(managers, LATEST_SNAPSHOT, print_message, review))
+    snapshot = parse_snapshot(download_repository_snapshot(session.managers, LATEST_SNAPSHOT, print_message, review))
     saved = parse_published(snapshot.values)
-    stop_for_recovery(managers, saved.services.keys() - saved.stops.keys())
-    restore_snapshot(fleet, managers, snapshot, load_secrets(fleet.cluster), print_message)
+    stop_for_recovery(session.store, saved.services.keys() - saved.stops.keys())
+    restore_snapshot(session, snapshot, load_secrets(session.cluster))

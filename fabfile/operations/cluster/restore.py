@@ -31,7 +31,8 @@ from ...session.consul_client.kv import KvStore
 from ...session.consul_client.published_backups import publish_repositories, read_backup_policies
 from ...session.consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...session.consul_client.stored_state import find_orphaned_workers
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.context import Session
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from ...session.workspace.state import StateDirectory
 from ...storage.volumes.model import AWAITING_RESTORE
@@ -44,58 +45,62 @@ REPORT_TIMEOUT = 60.0  # seconds for workers to report their instances to new ma
 RESTORE_TIMEOUT = 300.0  # seconds from stopping the orchestrators; after that the restore is abandoned
 
 
-def restore_snapshot(fleet: Fleet, servers: Sequence[Remote], old: Snapshot | None, secrets: Secrets, log: Log) -> str:
+def restore_snapshot(session: Session, old: Snapshot | None, secrets: Secrets) -> str:
     """Restore a snapshot. The caller must hold the cluster lock.
 
     Args:
-        servers: The reachable managers.
+        session: Uses the reachable managers.
         old: The snapshot, or None to recover only from the state on the workers.
 
     Returns:
         The name of the safety snapshot taken just before the restore.
     """
-    require_live_managers_reachable(fleet, servers)
-    _wait_for_instances(fleet, servers, log)
-    with _orchestrators_stopped(servers, log) as deadline:
-        safety_snapshot, errors = snapshots.store_snapshot(servers, secrets, "restore", snapshots.take_snapshot(servers))
+    require_live_managers_reachable(session)
+    _wait_for_instances(session)
+    with _orchestrators_stopped(session.managers, session.report) as deadline:
+        safety_snapshot, errors = snapshots.store_snapshot(
+            session.managers, secrets, "restore", snapshots.take_snapshot(session.managers)
+        )
         for error in errors:
-            log(f"warning: {error.message}: it has no copy of {safety_snapshot}")
-        hosts = read_disk_states(fleet)
-        current = parse_snapshot(snapshots.take_snapshot(servers))
+            session.report(f"warning: {error.message}: it has no copy of {safety_snapshot}")
+        hosts = read_disk_states(session)
+        current = parse_snapshot(snapshots.take_snapshot(session.managers))
         archive = build_restore_archive(current, old, hosts)
         if time.monotonic() > deadline:
             raise NexusError("timed out waiting for the hosts; nothing was changed", "run the same command again")
-        log("restoring Consul's state")
-        snapshots.restore_snapshot(fleet[query_first_server(servers, _host_if_leader_known)], archive)
-        _apply_inventory(fleet.cluster, servers, secrets)
-        if fleet.cluster.backups and keys.DESIRED_SERVICES not in current.values:
-            workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
-            guard_recovered_volumes(servers, workers, log)
+        session.report("restoring Consul's state")
+        snapshots.restore_snapshot(session[session.query(_host_if_leader_known)], archive)
+        _apply_inventory(session.cluster, session, secrets)
+        if session.cluster.backups and keys.DESIRED_SERVICES not in current.values:
+            workers = session.select(host for host in session.cluster.hosts_with_role("worker") if host.name in hosts)
+            guard_recovered_volumes(session, workers)
     for volume in disputed_volumes(parse_snapshot(archive).values):
         record = json.dumps(to_data(VolumePlacement(host="HOST")))
-        log(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
-        log(f"hint: find its data with inv volume.list, then run: inv consul -- kv put {keys.VOLUMES.of(volume)} '{record}'")
+        session.report(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
+        session.report(
+            f"hint: find its data with inv volume.list, then run: inv consul -- kv put {keys.VOLUMES.of(volume)} '{record}'"
+        )
     return safety_snapshot
 
 
-def complete_restore(fleet: Fleet, servers: Sequence[Remote], secrets: Secrets, log: Log) -> None:
+def complete_restore(session: Session, secrets: Secrets) -> None:
     """Finish a restore that may have been killed after it replaced Consul's state. Safe to call at any later time."""
-    _apply_inventory(fleet.cluster, servers, secrets)
-    _resume_orchestrators(servers, log)
+    _apply_inventory(session.cluster, session, secrets)
+    _resume_orchestrators(session.managers, session.report)
 
 
-def _apply_inventory(cluster: Cluster, servers: Sequence[Remote], secrets: Secrets) -> None:
-    sync_tokens(cluster, servers, secrets)
+def _apply_inventory(cluster: Cluster, session: Session, secrets: Secrets) -> None:
+    sync_tokens(cluster, session.managers, secrets)
     if cluster.backups:  # the snapshot may name other repositories, or none
-        publish_repositories(servers, cluster, round(time.time()))
+        publish_repositories(session.store, cluster, round(time.time()))
 
 
-def volumes_to_restore(fleet: Fleet, servers: Sequence[Remote]) -> list[str]:
+def volumes_to_restore(session: Session) -> list[str]:
     """Return the volumes that have a backup policy, but no data on any host. An unreachable host may still have it."""
-    policies = read_backup_policies(servers) if fleet.cluster.backups else None
+    policies = read_backup_policies(session.store) if session.cluster.backups else None
     if not (policies and policies.volumes):
         return []
-    survey, _ = survey_volumes(fleet, Services(), read_only=True)
+    survey, _ = survey_volumes(session.via_all(), Services(), read_only=True)
     unknown = {name for name, placement in survey.placements.items() if placement.host in survey.unreachable}
     held = {name for name, p in survey.placements.items() if p.hold == AWAITING_RESTORE}
     present = {directory.name for directory in survey.directories} - held
@@ -107,12 +112,12 @@ def _host_if_leader_known(consul: Consul) -> str | None:
     return consul.host if consul.status.leader() else None
 
 
-def require_live_managers_reachable(fleet: Fleet, servers: Sequence[Remote]) -> None:
+def require_live_managers_reachable(session: Session) -> None:
     """Raise RefusedError if an unreachable manager is alive in Consul, because its orchestrator may be running."""
-    liveness = query_first_server(servers, member_liveness)
-    reached = {remote.host.name for remote in servers}
+    liveness = session.query(member_liveness)
+    reached = {remote.host.name for remote in session.managers}
     if unreachable := [
-        h.name for h in fleet.cluster.hosts_with_role("manager") if liveness.get(h.name) and h.name not in reached
+        h.name for h in session.cluster.hosts_with_role("manager") if liveness.get(h.name) and h.name not in reached
     ]:
         raise RefusedError(
             Refusal.HOST_UNREACHABLE,
@@ -121,31 +126,31 @@ def require_live_managers_reachable(fleet: Fleet, servers: Sequence[Remote]) -> 
         )
 
 
-def _wait_for_instances(fleet: Fleet, servers: Sequence[Remote], log: Log) -> None:
+def _wait_for_instances(session: Session) -> None:
     """Wait for the workers to report their instances to new managers, or the load balancers would have no upstreams."""
-    hosts = read_disk_states(fleet)
-    orphaned = find_orphaned_workers(read_service_keys(servers), hosts)
+    hosts = read_disk_states(session)
+    orphaned = find_orphaned_workers(read_service_keys(session.store), hosts)
     if not orphaned:
         return
     # Left alone, the workers would retry their old servers only twice a minute.
-    addresses = StateDirectory(fleet.cluster.state).addresses()
-    _join_members(servers[:1], [address.cluster for address in addresses.values()])
+    addresses = StateDirectory(session.cluster.state).addresses()
+    _join_members(session.managers[:1], [address.cluster for address in addresses.values()])
     # The workers still gossip that managers with these names are dead. Each manager must hear that and refute it.
     # Otherwise the other members would send it nothing for up to a minute, even if it is the leader.
-    _join_members(servers, [addresses[s.host.name].cluster for s in servers if s.host.name in addresses])
+    _join_members(session.managers, [addresses[s.host.name].cluster for s in session.managers if s.host.name in addresses])
     for _ in Attempts(REPORT_TIMEOUT, 0.5):
-        if not (missing := set(orphaned) - query_first_server(servers, _reporting_workers)):
+        if not (missing := set(orphaned) - session.query(_reporting_workers)):
             return
-    log(f"warning: Consul has no health report from {', '.join(sorted(missing))}")
+    session.report(f"warning: Consul has no health report from {', '.join(sorted(missing))}")
 
 
 def _reporting_workers(consul: Consul) -> set[str]:
     return {host for (host,) in keys.INSTANCE_HEALTH.names_in(KvStore(consul).list_keys(keys.INSTANCE_HEALTH))}
 
 
-def _join_members(servers: Sequence[Remote], addresses: Iterable[str]) -> None:
+def _join_members(managers: Sequence[Remote], addresses: Iterable[str]) -> None:
     """Make each server join each address, which exchanges their member lists."""
-    for server, address in product(servers, addresses):
+    for server, address in product(managers, addresses):
         with suppress(HostError):
             query_first_server([server], lambda consul, to=address: [consul.request("PUT", f"/v1/agent/join/{to}")])  # type: ignore[misc]
 
@@ -170,7 +175,7 @@ def _resume_orchestrators(managers: Sequence[Remote], log: Log) -> None:
         log(f"warning: {error.message}; its orchestrator will restart within {AUTO_RESTART_DELAY // 60} minutes")
 
 
-def sync_tokens(cluster: Cluster, servers: Sequence[Remote], secrets: Secrets) -> None:
+def sync_tokens(cluster: Cluster, managers: Sequence[Remote], secrets: Secrets) -> None:
     """Recreate any missing managed ACL tokens and policies, once there is a leader again."""
     if secrets.management:
-        acl_sync.sync_acls(servers, cluster, secrets)
+        acl_sync.sync_acls(managers, cluster, secrets)

@@ -16,12 +16,12 @@ from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
-from ...health.queries import fetch_services_health, manager_remotes
+from ...health.queries import fetch_services_health
 from ...session.consul_client import acl_policies
 from ...session.consul_client.acl_sync import find_unknown_credentials
-from ...session.consul_client.api import Consul, ConsulApiError, member_liveness, query_first_server
+from ...session.consul_client.api import Consul, ConsulApiError, member_liveness
 from ...session.consul_client.snapshots import take_safety_snapshot
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.remote import Remote
 from ...session.workspace.vault.mesh import with_new_keys
 from ...session.workspace.vault.pki import create_authority, issue_certificate
@@ -43,10 +43,10 @@ def gossip(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> 
     _load_secrets(vault)
     secrets = vault.update(_with_next_gossip_key)
     new_key = secrets.gossip_next or ""
-    with Fleet(cluster) as fleet:
-        consul = Consul(_reachable_manager(fleet))
-        _require_all_alive(fleet, consul)
-        take_safety_snapshot(fleet, "rotation")  # the deploy takes its snapshot only after the keyring has changed
+    with Session(cluster) as session:
+        consul = Consul(_reachable_manager(session))
+        _require_all_alive(session, consul)
+        take_safety_snapshot(session, "rotation")  # the deploy takes its snapshot only after the keyring has changed
         log("installing the new key on all agents")
         _keyring_request(consul, "POST", new_key)
         log("switching all agents to the new key")
@@ -54,8 +54,8 @@ def gossip(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> 
     vault.update(lambda current: replace(current, gossip=new_key))
     log("updating the configuration files")
     deploy()
-    with Fleet(cluster) as fleet:
-        consul = Consul(_reachable_manager(fleet))
+    with Session(cluster) as session:
+        consul = Consul(_reachable_manager(session))
         rings = _keyring_request(consul)
         with parsing_host_data(consul.host, _RESPONSE_LABEL):
             installed = {str(key) for ring in rings for key in ring["Keys"]}
@@ -78,13 +78,13 @@ def tokens(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> 
     """Rotate all agent tokens and the management token. The old ones are deleted once they are no longer in use."""
     secrets = _load_secrets(vault)
     if "tokens" not in secrets.pending_rotations:
-        with Fleet(cluster) as fleet:
-            accessor = _own_accessor(_reachable_manager(fleet))
+        with Session(cluster) as session:
+            accessor = _own_accessor(_reachable_manager(session))
         secrets = vault.update(lambda current: _with_new_tokens(current, accessor))
     log("deploying new tokens to all agents")
     deploy()
-    with Fleet(cluster) as fleet:
-        server = _reachable_manager(fleet)
+    with Session(cluster) as session:
+        server = _reachable_manager(session)
         _renew_management_token(server, vault, secrets.retired, log)
         _delete_unknown_credentials(server, _load_secrets(vault), log)  # reloaded: the deploy may have added a host
     log("the old tokens are revoked")
@@ -167,8 +167,8 @@ def mesh(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> No
     """
     _load_secrets(vault)
     names = [host.name for host in cluster.hosts]
-    with Fleet(cluster) as fleet:
-        if errors := fleet.probe()[1]:
+    with Session(cluster) as session:
+        if errors := session.probe()[1]:
             hint = "it would lose its mesh connections: make it reachable, or remove it with inv host.remove"
             raise MultipleErrors([HostError(error.host, error.reason, hint) for error in errors])
         if not cluster.has_mesh:
@@ -176,13 +176,13 @@ def mesh(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> No
             vault.update(partial(_with_new_mesh_key, name=names[0], is_new_serial=True))
             deploy()
             return
-        if _unsettled_reason(fleet):  # an interrupted run may have cost the quorum, which a pause needs
+        if _unsettled_reason(session):  # an interrupted run may have cost the quorum, which a pause needs
             deploy()
-            _wait_until_settled(fleet)
-        with hold_placement(fleet, _PAUSE_DURATION, "secrets.rotate mesh") as extend_pause:
-            _wait_until_no_leases(fleet)
+            _wait_until_settled(session)
+        with hold_placement(session, _PAUSE_DURATION, "secrets.rotate mesh") as extend_pause:
+            _wait_until_no_leases(session)
             deploy()  # an interrupted run may have saved a key, and two hosts must not change at once
-            _wait_until_settled(fleet)
+            _wait_until_settled(session)
             for number, name in enumerate(names, 1):
                 extend_pause()
                 log(f"{number} of {len(names)}: replacing the key of {name}")
@@ -190,13 +190,13 @@ def mesh(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> No
                 # the rotation, and the last one those made during it.
                 vault.update(partial(_with_new_mesh_key, name=name, is_new_serial=number in (1, len(names))))
                 deploy()
-                _wait_until_settled(fleet)
+                _wait_until_settled(session)
 
 
-def _wait_until_no_leases(fleet: Fleet) -> None:
+def _wait_until_no_leases(session: Session) -> None:
     """Wait until the pause has released the hosts of standby volumes, so that a disconnection stops no service."""
     for _ in Attempts(SETTLE_TIMEOUT, 0.5):
-        if not any(standby.in_sync for standby in fetch_services_health(manager_remotes(fleet)).standbys):
+        if not any(standby.in_sync for standby in fetch_services_health(session).standbys):
             return
     raise NexusError("the rotation cannot start: a host of standby volumes still needs its lease", "inv deploy --hosts all")
 
@@ -206,22 +206,21 @@ def _with_new_mesh_key(current: Secrets, name: str, is_new_serial: bool) -> Secr
     return replace(current, mesh=nodes, serial=current.serial + 1 if is_new_serial else current.serial)
 
 
-def _wait_until_settled(fleet: Fleet) -> None:
+def _wait_until_settled(session: Session) -> None:
     """Wait until the cluster has recovered from a key change. Raises NexusError after SETTLE_TIMEOUT."""
     for _ in Attempts(SETTLE_TIMEOUT, 1):
-        if not (reason := _unsettled_reason(fleet)):
+        if not (reason := _unsettled_reason(session)):
             return
     raise NexusError(f"the rotation cannot continue: {reason}", "inv doctor; then run the same command again")
 
 
-def _unsettled_reason(fleet: Fleet) -> str:
+def _unsettled_reason(session: Session) -> str:
     """Return why it is too early to change another key or to resume placement, or an empty string."""
-    servers = manager_remotes(fleet)
     try:
-        alive, health = query_first_server(servers, member_liveness), fetch_services_health(servers)
+        alive, health = session.query(member_liveness), fetch_services_health(session)
     except HostError as error:  # a leader election is in progress
         return error.first_line
-    down = {host.name for host in fleet.cluster.hosts if not alive.get(host.name)}
+    down = {host.name for host in session.cluster.hosts if not alive.get(host.name)}
     down |= {instance.host for service in health.services for instance in service.instances if instance.host_down}
     if down:
         return f"not alive in Consul: {', '.join(sorted(down))}"
@@ -235,19 +234,19 @@ def _load_secrets(vault: Vault) -> Secrets:
     return secrets
 
 
-def _reachable_manager(fleet: Fleet) -> Remote:
+def _reachable_manager(session: Session) -> Remote:
     """Return the first reachable manager."""
-    facts, errors = fleet.probe(fleet.select(fleet.cluster.hosts_with_role("manager")))
+    facts, errors = session.probe(session.managers)
     if not facts:
         raise MultipleErrors(errors)
-    return fleet[next(iter(facts))]
+    return session[next(iter(facts))]
 
 
-def _require_all_alive(fleet: Fleet, consul: Consul) -> None:
+def _require_all_alive(session: Session, consul: Consul) -> None:
     """Raise RefusedError if an agent is down. It would miss the new key and be unable to rejoin."""
     for _ in Attempts(GOSSIP_TIMEOUT, 1):
         alive = member_liveness(consul)
-        absent = [h.name for h in fleet.cluster.hosts if not alive.get(h.name)]
+        absent = [h.name for h in session.cluster.hosts if not alive.get(h.name)]
         if not absent:
             return
     raise RefusedError(

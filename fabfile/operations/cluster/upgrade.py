@@ -11,11 +11,11 @@ from ...deploy.data_risks import refuse_outdated_hosts
 from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy
 from ...deploy.plan.compatibility import check_consul_version_change
 from ...deploy.plan.observe import probe_hosts
-from ...health.queries import fetch_consul_versions, manager_remotes
+from ...health.queries import fetch_consul_versions
 from ...session.artifacts import binaries
 from ...session.artifacts.model import ConfigurableProgram
 from ...session.console.output import print_message
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.workspace.editing import read_config_text
 from ...session.workspace.hosts_file import set_binary, with_binary
 
@@ -28,19 +28,19 @@ def check_upgrade(
     Raises:
         RefusedError: Consul cannot move to this version in one step.
     """
-    with Fleet(cluster) as fleet:
+    with Session(cluster) as session:
         if desired.file:
-            facts, _ = probe_hosts(fleet, hosts)
+            facts, _ = probe_hosts(session, hosts)
             arches = sorted({arch for host in hosts if (arch := facts[host.name].arch)})
             builds = binaries.resolve_binaries(program, desired, arches, binaries.cache_dir(os.environ), None, print_message)
             desired = replace(desired, version=".".join(map(str, next(iter(builds.values())).version)))
         # Fail now if hosts.yml cannot be edited.
         with_binary(read_config_text(cluster.source, ""), cluster.source, program, desired)
         if program == "consul" and desired.version:
-            running = fetch_consul_versions(manager_remotes(fleet))
-            servers = [host.name for host in cluster.hosts_with_role("manager")]
+            running = fetch_consul_versions(session)
+            managers = [host.name for host in cluster.hosts_with_role("manager")]
             # Check this before downloading a release.
-            check_consul_version_change(running, servers, desired.version, binaries.load_pins(program).all_versions)
+            check_consul_version_change(running, managers, desired.version, binaries.load_pins(program).all_versions)
     return desired
 
 
@@ -57,11 +57,11 @@ def run_upgrade(
         cluster.with_binary(program, desired), text=with_binary(cluster.text, cluster.source, program, desired)
     )
     request = DeployRequest(command=f"upgrade {program} {desired.version}", hosts=hosts, yes=yes)
-    with Fleet(upgraded) as fleet:
-        plan = prepare_deploy(fleet, request)
+    with Session(upgraded) as session:
+        plan = prepare_deploy(session, request)
         if program == "consul" and plan.hosts:  # a resumed upgrade gets a snapshot too
             plan = replace(plan, hosts=replace(plan.hosts, starts_upgrade=True))
-        confirm_deploy(fleet, plan, request)
+        confirm_deploy(session, plan, request)
         set_binary(cluster.source, program, desired)
         print_message(f"{cluster.source.name} now specifies {program} {desired.version}")
-        apply_deploy(fleet, plan, request)
+        apply_deploy(session, plan, request)

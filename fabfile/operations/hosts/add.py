@@ -18,10 +18,10 @@ from ...deploy.plan.model import DeployPlan
 from ...health.queries import fetch_services_health
 from ...session.console.inputs import load_inventory, require_hosts_file
 from ...session.console.output import print_message
-from ...session.consul_client.api import Consul, member_liveness, query_first_server
-from ...session.facts.managers import describe_fault_tolerance, running_managers
+from ...session.consul_client.api import Consul, member_liveness
+from ...session.context import Session
+from ...session.facts.managers import describe_fault_tolerance
 from ...session.facts.paths import MESH_KEY_FILE
-from ...session.ssh.fleet import Fleet
 from ...session.ssh.settings import parse_jump_host
 from ...session.workspace.editing import FileEdit
 from ...session.workspace.hosts_file import add_host
@@ -93,10 +93,10 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
         _check_matches_existing(new, host, cluster.source.name)
         print_message(f"{host.name} ({host.ssh}) is already in {cluster.source.name}; running the remaining steps")
         request = _trust(cluster, host, fingerprint, yes, command)
-        with Fleet(cluster) as fleet:
-            plan = prepare_deploy(fleet, request)
-            confirm_deploy(fleet, plan, request)
-            _join(fleet, plan, request, host)
+        with Session(cluster) as session:
+            plan = prepare_deploy(session, request)
+            confirm_deploy(session, plan, request)
+            _join(session, plan, request, host)
         return
     chosen, is_confirmed = [new.name], False
 
@@ -128,12 +128,12 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
         cluster = load_inventory(inventory)
         host = cluster.host(chosen[0])
         request = _trust(cluster, host, fingerprint, yes, command)
-        with Fleet(cluster) as fleet:
-            plan = prepare_deploy(fleet, request)
-            _refuse_pending_removal(fleet, plan, host.name)
-            confirm_deploy(fleet, plan, request)
+        with Session(cluster) as session:
+            plan = prepare_deploy(session, request)
+            _refuse_pending_removal(session, plan, host.name)
+            confirm_deploy(session, plan, request)
             is_confirmed = True  # the host may join at any time from now on
-            _join(fleet, plan, request, host)
+            _join(session, plan, request, host)
 
 
 def _trust(cluster: Cluster, host: Host, fingerprint: str, yes: bool, command: str) -> DeployRequest:
@@ -146,9 +146,9 @@ def _trust(cluster: Cluster, host: Host, fingerprint: str, yes: bool, command: s
     return DeployRequest(command=f"{command} {host.ssh}", hosts=cluster.hosts, required_hosts=(host,), yes=yes)
 
 
-def _join(fleet: Fleet, plan: DeployPlan, request: DeployRequest, host: Host) -> None:
-    apply_deploy(fleet, plan, request)
-    print_message(f"{host.name} ({host.ssh}) is a {' and '.join(host.roles)} of {fleet.cluster.name}")
+def _join(session: Session, plan: DeployPlan, request: DeployRequest, host: Host) -> None:
+    apply_deploy(session, plan, request)
+    print_message(f"{host.name} ({host.ssh}) is a {' and '.join(host.roles)} of {session.cluster.name}")
 
 
 def _check_matches_existing(new: NewHost, host: Host, file: str) -> None:
@@ -169,11 +169,11 @@ def _check_matches_existing(new: NewHost, host: Host, file: str) -> None:
         )
 
 
-def _refuse_pending_removal(fleet: Fleet, plan: DeployPlan, name: str) -> None:
+def _refuse_pending_removal(session: Session, plan: DeployPlan, name: str) -> None:
     """Raise RefusedError while a host with this name is being removed. The new host would inherit its drain."""
-    drained, servers = None, fleet.select(running_managers(fleet.cluster, plan.observed.facts))
+    drained, session = None, session.via_running(plan.observed.facts)
     with suppress(HostError):  # first deploy, or no manager is reachable; the deploy reports the latter
-        drained = drain.drain_state(fetch_services_health(servers), name)
+        drained = drain.drain_state(fetch_services_health(session), name)
     if drained:
         raise RefusedError(
             Refusal.UNFINISHED_OPERATION,
@@ -195,16 +195,16 @@ def _has_joined(cluster: Cluster, name: str) -> bool:
 
     others = [host for host in cluster.hosts_with_role("manager") if host.name != name]
     try:
-        with Fleet(cluster, others) as fleet:
-            return query_first_server(list(fleet), is_member)
+        with Session(cluster, others) as session:
+            return session.via(session).query(is_member)
     except HostError:
         return cluster.host(name).has_role("manager")
 
 
 def _has_mesh_key(cluster: Cluster, name: str) -> bool:
     """Return whether the network pass reached the host. It precedes the link test, which can fail."""
-    with Fleet(cluster, [cluster.host(name)]) as fleet:
-        return any(MESH_KEY_FILE in facts.files for facts in fleet.probe()[0].values())
+    with Session(cluster, [cluster.host(name)]) as session:
+        return any(MESH_KEY_FILE in facts.files for facts in session.probe()[0].values())
 
 
 def as_option_errors(error: InputError, file: str, name: str, command: str) -> InputError:

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from ...common.errors import HostError
 from ...config.model.cluster import Host
 from ...deploy.delivery.progress import ProgressListener
-from ...session.consul_client import lock
 from ...session.consul_client.api import Consul
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.context import Session
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from .checks import destroy_waves
 from .clean import CleanResult, Footprint, clean_host, fetch_footprint, undo_faults
@@ -36,16 +36,18 @@ class DestroyPlan:
         ]
 
 
-def plan_destroy(fleet: Fleet, hosts: Collection[Host], cluster_id: str, unreachable: Collection[HostError]) -> DestroyPlan:
+def plan_destroy(
+    session: Session, hosts: Collection[Host], cluster_id: str, unreachable: Collection[HostError]
+) -> DestroyPlan:
     """Inspect the hosts. `unreachable` has the errors of hosts that failed the probe, which are skipped."""
-    skipped = {error.host: error for error in unreachable if fleet.cluster.host(error.host) in hosts}
-    remotes = fleet.select(h for h in hosts if h.name not in skipped)
+    skipped = {error.host: error for error in unreachable if session.cluster.host(error.host) in hosts}
+    remotes = session.select(h for h in hosts if h.name not in skipped)
     footprints, errors = for_each_host(remotes, lambda remote: fetch_footprint(remote, cluster_id))
     return DestroyPlan(footprints, {**skipped, **{error.host: error for error in errors}})
 
 
 def destroy_hosts(
-    fleet: Fleet,
+    session: Session,
     plan: DestroyPlan,
     cluster_id: str,
     remaining: Collection[Host],
@@ -65,14 +67,14 @@ def destroy_hosts(
         The result for each cleaned host, and the errors of the others.
     """
     names = plan.hosts_to_clean(volumes=volumes)
-    hosts = [fleet.cluster.host(name) for name in names]
-    locked = fleet.select(h for h in hosts if plan.footprints[h.name].is_present)
-    locked += [fleet[h.name] for h in remaining if h.has_role("manager") and h.name in reachable]
+    hosts = [session.cluster.host(name) for name in names]
+    locked = session.select(h for h in hosts if plan.footprints[h.name].is_present)
+    locked += [session[h.name] for h in remaining if h.has_role("manager") and h.name in reachable]
     cleaned: dict[str, CleanResult] = {}
     errors: list[HostError] = []
-    with lock.cluster_lock(locked, "destroy", lambda text: progress.notice("cluster", text)):
+    with session.reporting_to(lambda text: progress.notice("cluster", text)).cluster_lock(locked, "destroy"):
         if not remaining:
-            for_each_host([fleet[h.name] for h in hosts if h.has_role("manager")], _stop_orchestrator)
+            for_each_host([session[h.name] for h in hosts if h.has_role("manager")], _stop_orchestrator)
 
         def clean(remote: Remote) -> CleanResult:
             if remaining:
@@ -90,7 +92,7 @@ def destroy_hosts(
 
         for wave in destroy_waves(hosts):
             progress.wave(wave.title, wave.hosts)
-            results, failed = for_each_host([fleet[name] for name in wave.hosts], clean, on_done)
+            results, failed = for_each_host([session[name] for name in wave.hosts], clean, on_done)
             cleaned.update(results)
             errors += failed
     return cleaned, errors

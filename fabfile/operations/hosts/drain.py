@@ -22,12 +22,11 @@ from ...config.yaml.schema import did_you_mean
 from ...health.dns_wait import wait_until_withdrawn
 from ...health.maintenance import DrainedHost
 from ...health.primary import promote_manager
-from ...health.queries import fetch_services_health, manager_remotes
+from ...health.queries import fetch_services_health
 from ...health.services import ServicesHealth
 from ...health.wait import poll, poll_services
 from ...session.console.output import print_message
-from ...session.consul_client.kv import KvStore
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.remote import Remote
 
 ACKNOWLEDGE_TIMEOUT = 20.0  # seconds: a new primary may have to be elected first
@@ -40,7 +39,7 @@ def drain_state(health: ServicesHealth, host: str) -> DrainedHost | None:
 
 
 def drain_host(
-    fleet: Fleet,
+    session: Session,
     host: str,
     reason: str,
     allow_downtime: bool,
@@ -66,39 +65,39 @@ def drain_host(
         purpose=purpose,
         replacement_address=replacement_address,
     )
-    KvStore(manager_remotes(fleet)).put(keys.DRAINS.of(host), value)
+    session.store.put(keys.DRAINS.of(host), value)
 
 
-def undrain_host(fleet: Fleet, host: str) -> None:
+def undrain_host(session: Session, host: str) -> None:
     """End the drain. The host gets missing instances, and replicas that share a host spread to it."""
-    KvStore(manager_remotes(fleet)).delete(keys.DRAINS.of(host))
+    session.store.delete(keys.DRAINS.of(host))
 
 
-def wait_until_undrained(fleet: Fleet, host: str) -> ServicesHealth:
+def wait_until_undrained(session: Session, host: str) -> ServicesHealth:
     """Wait until the primary has seen the drain end or the timeout expires, then return the services' health.
 
     Until then, the expected instance counts exclude the host, so incomplete services would look ready.
     """
 
     def still_drained() -> bool:
-        status = KvStore(manager_remotes(fleet)).read(keys.HOST_REQUEST_STATUS)
+        status = session.store.read(keys.HOST_REQUEST_STATUS)
         return status is not None and status.drain_of(host) is not None
 
     deadline = time.monotonic() + ACKNOWLEDGE_TIMEOUT
     for drained in poll(still_drained):
         if not drained or time.monotonic() > deadline:
             break
-    return next(poll(lambda: fetch_services_health(manager_remotes(fleet))))
+    return next(poll(lambda: fetch_services_health(session)))
 
 
-def wait_until_empty(fleet: Fleet, host: str, report: Callable[[str], None]) -> DrainedHost:
+def wait_until_empty(session: Session, host: str, report: Callable[[str], None]) -> DrainedHost:
     """Wait until the host is empty or its remaining instances cannot move, calling `report` on each change.
 
     Raises:
         RefusedError: No primary acknowledges the drain, placement is paused, or the drain was cancelled.
     """
     started_at, reported, changed_at = time.monotonic(), "", time.monotonic()
-    polls = poll(lambda: fetch_services_health(manager_remotes(fleet)))
+    polls = poll(lambda: fetch_services_health(session))
     while True:
         health = next(polls)
         state = drain_state(health, host)
@@ -121,7 +120,7 @@ def wait_until_empty(fleet: Fleet, host: str, report: Callable[[str], None]) -> 
                 raise RefusedError(
                     Refusal.NO_PRIMARY, message, "inv status; the drain starts automatically once there is a primary"
                 )
-            undrain_host(fleet, host)  # otherwise the drain would start unattended once the primary recovers
+            undrain_host(session, host)  # otherwise the drain would start unattended once the primary recovers
             message = f"the primary, {health.primary}, did not acknowledge the drain"
             raise RefusedError(Refusal.NO_PRIMARY, message, "inv doctor; then run the command again")
         text = ", ".join(f"{service.name} ({service.reason})" for service in state.remaining) if state.acknowledged else ""
@@ -133,35 +132,37 @@ def wait_until_empty(fleet: Fleet, host: str, report: Callable[[str], None]) -> 
             return state
 
 
-def hand_over_primary(fleet: Fleet, host: str, report: Callable[[str], None]) -> str:
+def hand_over_primary(session: Session, host: str) -> str:
     """If the host is the primary, promote another manager. Return why that failed, or "" on success or if not needed."""
-    health = fetch_services_health(manager_remotes(fleet))
+    health = fetch_services_health(session)
     if health.primary != host:
         return ""
     drained = {state.host for state in health.drained}
-    others = [h.name for h in fleet.cluster.hosts_with_role("manager") if h.name != host and h.name not in drained]
+    others = [h.name for h in session.cluster.hosts_with_role("manager") if h.name != host and h.name not in drained]
     reason = "no other undrained manager exists"
     for name in others:
         try:
-            epoch, seconds = promote_manager(fleet, name)
+            epoch, seconds = promote_manager(session, name)
         except (RefusedError, HostError) as error:
             reason = error.first_line
         else:
-            report(f"{name} is now the primary, epoch {epoch} ({seconds:.1f} s)")
+            session.report(f"{name} is now the primary, epoch {epoch} ({seconds:.1f} s)")
             return ""
     return f"it is still the primary: {reason}"
 
 
-def evacuate(fleet: Fleet, host: Host) -> tuple[DrainedHost, str]:
+def evacuate(session: Session, host: Host) -> tuple[DrainedHost, str]:
     """Hand over the primary role, and wait until the drained host is empty and, with `dns`, gets no new users.
 
     Returns:
         The final drain state, and why the host is still the primary ("" if it is not).
     """
-    primary = hand_over_primary(fleet, host.name, print_message) if host.has_role("manager") else ""
-    state = wait_until_empty(fleet, host.name, lambda text: print_message(f"{host.name}: remaining: {text}"))
-    if (dns := fleet.cluster.dns) and host.has_role("loadbalancer") and not state.remaining:
-        wait_until_withdrawn(poll_services(fleet), [host.name], dns.ttl, print_message, allow_downtime=state.allow_downtime)
+    primary = hand_over_primary(session, host.name) if host.has_role("manager") else ""
+    state = wait_until_empty(session, host.name, lambda text: print_message(f"{host.name}: remaining: {text}"))
+    if (dns := session.cluster.dns) and host.has_role("loadbalancer") and not state.remaining:
+        wait_until_withdrawn(
+            poll_services(session), [host.name], dns.ttl, print_message, allow_downtime=state.allow_downtime
+        )
     return state, primary
 
 
@@ -177,34 +178,33 @@ def require_host(cluster: Cluster, name: str) -> Host:
     return cluster.host(name)
 
 
-def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> str:
+def pause_placement(session: Session, target: str, seconds: float, reason: str) -> str:
     """Pause placement on `target`, a host name or `all`, and return the description of the acknowledged pause.
 
     Raises:
         RefusedError: No primary acknowledged the pause, so it was withdrawn.
     """
-    servers = manager_remotes(fleet)
-    started_at = fetch_manager_time(servers)
+    started_at = fetch_manager_time(session.managers)
     operator = operator_name()
     value = Pause(since=round(started_at), until=round(started_at + seconds), requested_by=operator, reason=reason)
-    previous = fetch_services_health(servers).paused.get(target)
-    KvStore(servers).put(keys.PAUSES.of(target), value)
+    previous = fetch_services_health(session).paused.get(target)
+    session.store.put(keys.PAUSES.of(target), value)
     for _ in Attempts(ACKNOWLEDGE_TIMEOUT, 0.3):
-        health = fetch_services_health(servers)
+        health = fetch_services_health(session)
         if target in health.paused and health.paused[target] != previous:
             return health.paused[target]
-    resume_placement(fleet, target)
+    resume_placement(session, target)
     cause = f"the primary, {health.primary}, does not respond" if health.primary else "there is no primary"
     raise RefusedError(Refusal.TIMED_OUT, f"nothing was paused: {cause}", "inv status")
 
 
-def resume_placement(fleet: Fleet, target: str) -> None:
+def resume_placement(session: Session, target: str) -> None:
     """End the pause of a host, or of the whole cluster if `target` is `keys.ALL_HOSTS`."""
-    KvStore(manager_remotes(fleet)).delete(keys.PAUSES.of(target))
+    session.store.delete(keys.PAUSES.of(target))
 
 
 @contextmanager
-def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callable[[], None]]:
+def hold_placement(session: Session, seconds: float, reason: str) -> Iterator[Callable[[], None]]:
     """Pause placement on the whole cluster during the block, then restore the operator's own pause, if any.
 
     Yields a function that extends the pause to `seconds` from now. The pause expires automatically if the command is killed.
@@ -213,13 +213,13 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
     Raises:
         RefusedError: No primary acknowledged the pause.
     """
-    servers, key = manager_remotes(fleet), keys.PAUSES.of(keys.ALL_HOSTS)
-    store = KvStore(servers)
+    key = keys.PAUSES.of(keys.ALL_HOSTS)
+    store = session.store
     displaced: Pause | None = None
 
     def extend() -> None:
         nonlocal displaced
-        current, now = store.read(key), round(fetch_manager_time(servers))
+        current, now = store.read(key), round(fetch_manager_time(session.managers))
         if current and current.reason != reason:
             if current.until >= now + seconds:
                 return
@@ -228,7 +228,7 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
 
     try:
         extend()
-        if not any(keys.ALL_HOSTS in fetch_services_health(servers).paused for _ in Attempts(ACKNOWLEDGE_TIMEOUT, 0.3)):
+        if not any(keys.ALL_HOSTS in fetch_services_health(session).paused for _ in Attempts(ACKNOWLEDGE_TIMEOUT, 0.3)):
             raise RefusedError(Refusal.TIMED_OUT, "no primary acknowledged the pause of placement", "inv status")
         yield extend
     finally:
@@ -237,16 +237,16 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
                 if displaced:
                     store.put(key, displaced)
                 else:
-                    resume_placement(fleet, keys.ALL_HOSTS)
+                    resume_placement(session, keys.ALL_HOSTS)
         except HostError as error:  # must not hide the error that ended the block
             print_message(
                 f"warning: the pause could not be ended ({error.first_line}): wait for it to expire, or run inv resume"
             )
 
 
-def fetch_manager_time(servers: list[Remote]) -> float:
+def fetch_manager_time(managers: list[Remote]) -> float:
     """Return the Unix time on the first reachable manager. The primary runs on one; the operator's clock may be wrong."""
-    for remote in servers:
+    for remote in managers:
         try:
             return float(remote.run(["date", "+%s"], repeat=True).stdout)
         except HostError, ValueError:

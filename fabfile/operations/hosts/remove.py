@@ -21,19 +21,16 @@ from ...config.model.cluster import Host
 from ...config.model.postgres import find_databases
 from ...config.model.service import Published
 from ...config.placement.outages import predict_drain
-from ...deploy.agent_versions import require_supported_cluster
 from ...deploy.rollout import gates
 from ...health.postgres.status import replicated_databases
-from ...health.queries import fetch_services_health, manager_remotes
+from ...health.queries import fetch_services_health
 from ...session.console.output import print_message
-from ...session.consul_client import lock
 from ...session.consul_client.api import Consul, member_liveness, query_first_server
 from ...session.consul_client.kv import KvStore
 from ...session.consul_client.published_services import publish_hosts, read_published_hosts, read_published_services
+from ...session.context import Session
 from ...session.facts.identity import read_identities
-from ...session.facts.managers import running_managers
 from ...session.ssh.errors import command_error
-from ...session.ssh.fleet import Fleet
 from ...session.ssh.remote import Remote
 from ...session.state.operations import retain_managers
 from ...session.workspace.editing import read_config_text
@@ -66,42 +63,42 @@ _AGENT_NAMES = (
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
 
 
-def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
+def plan_removal(session: Session, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
     """Query all hosts and Consul for the state that the removal depends on. See `Removal` for the arguments.
 
     Raises:
         HostError: No manager is reachable.
     """
-    facts, errors = fleet.probe()
-    require_supported_cluster(fleet, facts, leaving=host.name)
+    facts, errors = session.probe()
+    session.check_probed_versions(facts, leaving=host.name)
     ssh_error = next((error.short_reason for error in errors if error.host == host.name), "")
-    servers = fleet.select(running_managers(fleet.cluster, facts))
-    specs = (read_published_services(servers) or Published()).services.values()
+    session = session.via_running(facts)
+    specs = (read_published_services(session.store) or Published()).services.values()
     databases = tuple(d for d in find_databases(specs).values() if d.layout and host.name in d.layout.hosts)
-    health = fetch_services_health(servers)
+    health = fetch_services_health(session)
     moving = () if dead or ssh_error else movable_volumes(health.workload, host.name)
     elsewhere = {*(database.volume for database in databases), *moving}
     volumes = {
         placement.name: tuple(sorted(spec.name for spec in specs if placement.name in named_volumes(spec)))
-        for placement in PlacementStore(servers).all().values()
+        for placement in PlacementStore(session.store).all().values()
         if placement.host == host.name and placement.name not in elsewhere
     }
     drained = hosts_drain.drain_state(health, host.name)
     identity = read_identities(facts).get(host.name)
     identity_matches = (
         identity is not None
-        and identity.id == StateDirectory(fleet.cluster.state).cluster_id
+        and identity.id == StateDirectory(session.cluster.state).cluster_id
         and identity.host in ("", host.name)
     )
     key_changed = any(isinstance(error, HostKeyError) for error in errors if error.host == host.name)
     unmoved = {spec.name for spec in specs if spec.group or spec.replicas.all}
     return Removal(
-        fleet.cluster,
+        session.cluster,
         host,
         dead,
         ssh_error,
-        query_first_server(servers, member_liveness).get(host.name),
-        gates.fetch_stable_quorum(servers),
+        session.query(member_liveness).get(host.name),
+        gates.fetch_stable_quorum(session.managers),
         volumes,
         leave_volumes,
         tuple(s.name for s in health.services if s.name not in unmoved and any(i.host == host.name for i in s.instances)),
@@ -116,7 +113,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         broken=broken_elsewhere(health.services, host.name),
         databases=databases,
         leaderless=frozenset(name for name, d in replicated_databases(health).items() if d.is_down_for_lack_of_members),
-        newer_backups=fetch_newer_backups(fleet, servers, health.workload, host.name, volumes),
+        newer_backups=fetch_newer_backups(session, health.workload, host.name, volumes),
     )
 
 
@@ -130,57 +127,57 @@ def show_removal(removal: Removal) -> None:
 
 
 def remove_from_cluster(
-    fleet: Fleet, removal: Removal, allow_downtime: bool, replacement_address: str | None = None
+    session: Session, removal: Removal, allow_downtime: bool, replacement_address: str | None = None
 ) -> None:
     """Drain the host, remove it from Consul, and clean it. Safe to re-run if interrupted.
 
     Args:
         replacement_address: The address of the machine that takes over the host's name, if any.
     """
-    enable_cache(fleet.cluster.state)  # the host may have the only current copy
+    enable_cache(session.cluster.state)  # the host may have the only current copy
     is_replaced = bool(replacement_address)
     reason = replacement_drain_reason(replacement_address) if replacement_address else REMOVAL_DRAIN_REASON
     purpose = DrainPurpose.REPLACE if is_replaced else DrainPurpose.REMOVE
     name, command = removal.host.name, removal.arguments
-    others = fleet.select(h for h in fleet.cluster.hosts_with_role("manager") if h != removal.host)
-    drain = partial(hosts_drain.drain_host, fleet, name, reason, purpose=purpose, replacement_address=replacement_address)
+    others = session.select(h for h in session.cluster.hosts_with_role("manager") if h != removal.host)
+    drain = partial(hosts_drain.drain_host, session, name, reason, purpose=purpose, replacement_address=replacement_address)
     drain(allow_downtime or removal.dead)
     if removal.dead:
-        addresses = StateDirectory(fleet.cluster.state).addresses().get(name)
-        with lock.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead", print_message):
+        addresses = StateDirectory(session.cluster.state).addresses().get(name)
+        with session.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead"):
             remove_dead_member(name, (addresses.cluster,) if addresses else (), others, is_replaced)
-        _release_state(fleet, removal)
+        _release_state(session, removal)
         return
-    move_volumes_off(fleet, removal.workload, name, command, allow_downtime=False)
-    require_volumes_moved(others, removal.workload, name, left_behind=removal.volumes)
-    state, primary = evacuate(fleet, removal.host)
+    move_volumes_off(session, removal.workload, name, command, allow_downtime=False)
+    require_volumes_moved(KvStore(others), removal.workload, name, left_behind=removal.volumes)
+    state, primary = evacuate(session, removal.host)
     if state.remaining and {service.name for service in state.remaining} <= {
         user for users in removal.volumes.values() for user in users
     }:
         drain(True)  # the remaining services are tied to volumes that the operator agreed to leave behind
-        state, primary = evacuate(fleet, removal.host)
+        state, primary = evacuate(session, removal.host)
     if state.remaining or primary:
         remaining = "; ".join(
             [*(f"{service.name}: {service.reason}" for service in state.remaining), *([primary] if primary else [])]
         )
         hint = f"--allow-downtime stops services that cannot move; to keep the host: inv host.undrain {name}"
         raise RefusedError(Refusal.HOST_HAS_SERVICES, f"{name} is drained but not empty: {remaining}", hint)
-    remote = fleet[name]
-    with lock.cluster_lock([*_hosts_that_run_commands(others), remote], command, print_message):
+    remote = session[name]
+    with session.cluster_lock([*_hosts_that_run_commands(others), remote], command):
         # another manager may have died during the drain
         check_removal(replace(removal, quorum=gates.fetch_stable_quorum(others)))
-        cluster_id = StateDirectory(fleet.cluster.state).cluster_id or ""
+        cluster_id = StateDirectory(session.cluster.state).cluster_id or ""
         undo_faults(remote, cluster_id)  # some faults can only be undone while the host's Consul agent runs
         leave_consul(remote, others, lambda text: print_message(f"{name}: {text}"), is_replaced)
         cleaned = clean_host(remote, cluster_id, on_step=lambda text: print_message(f"{name}: {text}"))
-    _release_state(fleet, removal)
+    _release_state(session, removal)
     for line in cleaned.leftovers:
         print_message(f"{name}: not removed: {line}")
 
 
-def _release_state(fleet: Fleet, removal: Removal) -> None:
+def _release_state(session: Session, removal: Removal) -> None:
     if removal.host.has_role("manager") and (quorum := removal.quorum):
-        retain_managers(fleet.cluster, {*quorum.healthy, *quorum.unhealthy} - {removal.host.name})
+        retain_managers(session.cluster, {*quorum.healthy, *quorum.unhealthy} - {removal.host.name})
 
 
 def _hosts_that_run_commands(remotes: list[Remote]) -> list[Remote]:
@@ -195,18 +192,16 @@ def _hosts_that_run_commands(remotes: list[Remote]) -> list[Remote]:
     return [remote for remote in remotes if runs_commands(remote)]
 
 
-def fetch_membership(fleet: Fleet, name: str) -> tuple[bool | None, DrainPurpose | None]:
+def fetch_membership(session: Session, name: str) -> tuple[bool | None, DrainPurpose | None]:
     """Return whether the host is alive (None if not a member), and the purpose of its drain (None if not drained)."""
-    servers = manager_remotes(fleet)
-    drained = hosts_drain.drain_state(fetch_services_health(servers), name)
-    return query_first_server(servers, member_liveness).get(name), drained.purpose if drained else None
+    drained = hosts_drain.drain_state(fetch_services_health(session), name)
+    return session.query(member_liveness).get(name), drained.purpose if drained else None
 
 
-def purge_host(fleet: Fleet, name: str) -> None:
+def purge_host(session: Session, name: str) -> None:
     """Delete the host's member entry and keys from Consul."""
-    servers = manager_remotes(fleet)
-    prune_member(name, servers)
-    delete_host_keys(name, servers)
+    prune_member(name, session.managers)
+    delete_host_keys(name, session.managers)
 
 
 def leave_consul(remote: Remote, others: Sequence[Remote], report: Reporter, is_replaced: bool = False) -> None:
@@ -252,8 +247,10 @@ def _finish_leaving(name: str, others: Sequence[Remote], is_replaced: bool) -> N
         prune_member(name, others)
     wait_until_removed(name, others)
     # The primary then clears its assignments. A new machine with its name would inherit them, and repeat a job run.
-    if (published := read_published_hosts(others)) and name in published.hosts:
-        publish_hosts(others, replace(published, hosts={n: host for n, host in published.hosts.items() if n != name}))
+    if (published := read_published_hosts(KvStore(others))) and name in published.hosts:
+        publish_hosts(
+            KvStore(others), replace(published, hosts={n: host for n, host in published.hosts.items() if n != name})
+        )
 
 
 def transfer_leadership(remote: Remote, others: Sequence[Remote], report: Reporter) -> None:
@@ -345,7 +342,7 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
 
     A volume that is left behind keeps its marker, so that a new machine with this name does not start it empty.
     """
-    left_behind = [placement.name for placement in PlacementStore(others).all().values() if placement.host == name]
+    left_behind = [placement.name for placement in PlacementStore(KvStore(others)).all().values() if placement.host == name]
     store = KvStore(others)
     for key in keys.keys_deleted_with(name):
         if key.endswith("/"):

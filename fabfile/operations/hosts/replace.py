@@ -15,11 +15,11 @@ from ...deploy.rollout.existing_backups import hold_empty_directories
 from ...deploy.supply import plan_docker_installs
 from ...deploy.wait import wait_for_services
 from ...session.console.output import print_message
+from ...session.context import Session
 from ...session.facts.addresses import resolve_addresses
 from ...session.facts.identity import read_identities
 from ...session.network.checks import check_kernels, check_range_unused, missing_packages
 from ...session.network.packages import require_available
-from ...session.ssh.fleet import Fleet
 from ...session.state.operations import ClusterVault
 from ...session.workspace.editing import read_config_text
 from ...session.workspace.hosts_file import AddressEdits, find_host_entry, set_host_addresses
@@ -81,45 +81,45 @@ def validate_new_machine(removal: Removal, services: Services, new: Host, finger
     cluster = removal.cluster
     updated = replace(cluster, hosts=tuple(new if host.name == new.name else host for host in cluster.hosts))
     trust_host(updated, new, fingerprint=fingerprint, yes=yes, replace=True)
-    with Fleet(updated, [new]) as fleet:
-        facts, _ = probe_hosts(fleet, [new])
+    with Session(updated, [new]) as session:
+        facts, _ = probe_hosts(session, [new])
         check_kernels([new], facts)
         check_range_unused(cluster, facts, {})
         if cluster.dns:
             check_public_addresses(updated, [new], resolve_addresses(replace(updated, hosts=(new,)), facts, {}))
         if packages := missing_packages(new, facts[new.name], cluster.has_mesh, cluster.dns):
-            require_available(fleet, {new.name: packages})
-        plan_docker_installs(fleet, services, [new], facts)
+            require_available(session, {new.name: packages})
+        plan_docker_installs(session, services, [new], facts)
     state = StateDirectory(cluster.state)
     check_new_machine(new, facts[new.name], read_identities(facts).get(new.name), state.cluster_id)
     check_member_architecture(removal, facts[new.name].arch)
     resolve_binaries(updated, [new], facts, state, print_message)
 
 
-def retire_old_machine(fleet: Fleet, removal: Removal, new: Host, edits: AddressEdits, allow_downtime: bool) -> None:
+def retire_old_machine(session: Session, removal: Removal, new: Host, edits: AddressEdits, allow_downtime: bool) -> None:
     """Remove the old machine, reset its credentials (the next deploy revokes the old tokens), and update hosts.yml."""
-    remove_from_cluster(fleet, removal, allow_downtime, new.ssh)
-    ClusterVault(fleet.cluster).reset_host_credentials(new.name)
+    remove_from_cluster(session, removal, allow_downtime, new.ssh)
+    ClusterVault(session.cluster).reset_host_credentials(new.name)
     if edits:
-        set_host_addresses(fleet.cluster.source, new.name, edits)
-        print_message(f"{fleet.cluster.source.name}: {new.name} is at {new.ssh}")
+        set_host_addresses(session.cluster.source, new.name, edits)
+        print_message(f"{session.cluster.source.name}: {new.name} is at {new.ssh}")
 
 
-def hold_empty_volumes(fleet: Fleet, host: str, volumes: Collection[str]) -> None:
+def hold_empty_volumes(session: Session, host: str, volumes: Collection[str]) -> None:
     """Keep services off the new machine's empty disks. Their first backup would be the one that a restore selects."""
     if not volumes:
         return
-    managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda manager: manager.name == host)
-    for name in hold_empty_directories(fleet.select(managers), [fleet[host]], volumes):
+    managers = sorted(session.managers, key=lambda remote: remote.host.name == host)
+    for name in hold_empty_directories(session.via(managers).store, [session[host]], volumes):
         print_message(f"{name} is empty on {host}, so it is held until its restore, or inv volume.move {name} {host}")
 
 
 def finish_replacement(cluster: Cluster, services: Services, old: Removal) -> None:
     """End the drain, which completes the replacement. Wait for the services that have their data and were not broken."""
     name, left_behind = old.host.name, {user for users in old.volumes.values() for user in users}
-    with Fleet(cluster) as fleet:
-        drain.undrain_host(fleet, name)
-        deployed = drain.wait_until_undrained(fleet, name).services
+    with Session(cluster) as session:
+        drain.undrain_host(session, name)
+        deployed = drain.wait_until_undrained(session, name).services
         without_data = left_behind | {
             service.name for service in deployed if service.waiting_reason and not service.shortage
         }
@@ -130,4 +130,4 @@ def finish_replacement(cluster: Cluster, services: Services, old: Removal) -> No
         if broken := set(old.broken) - without_data:
             print_message(f"already unhealthy, so not waiting for: {', '.join(sorted(broken))}")
         if names := {service.name for service in deployed} - without_data - broken:
-            wait_for_services(fleet, services, names)
+            wait_for_services(session, services, names)

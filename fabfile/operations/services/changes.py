@@ -20,22 +20,18 @@ from ...config.model.cluster import Cluster
 from ...config.services.keys.files import maintenance_page_error
 from ...config.services.keys.replicas import MAX_REPLICAS
 from ...config.yaml.schema import with_suggestion
-from ...deploy.agent_versions import refuse_newer
 from ...deploy.publish import ApplicationChange, fetch_application, publish_application
-from ...health.queries import manager_remotes
 from ...session.artifacts.project_paths import ProjectPaths
-from ...session.console.output import print_message
-from ...session.consul_client.application_lock import application_lock
 from ...session.consul_client.kv import Put
 from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.operations import require_state_present
 
 
-def fetch_owner(fleet: Fleet, service: str) -> ApplicationState:
+def fetch_owner(session: Session, service: str) -> ApplicationState:
     """Return the application that has this service. Raises InputError if it is not deployed, or HostError."""
-    require_state_present(fleet)
-    published = fetch_published_services(manager_remotes(fleet))
+    require_state_present(session)
+    published = fetch_published_services(session.store)
     if service not in published.services:
         message = with_suggestion(f"{service}: service not found in the cluster", service, published.services)
         raise InputError([message], "inv service.list; a new service needs inv deploy first")
@@ -107,7 +103,12 @@ def with_maintenance(
 
 
 def publish_service(
-    fleet: Fleet, name: str, before: ApplicationState, after: ApplicationState, command: str, writes: tuple[Put, ...] = ()
+    session: Session,
+    name: str,
+    before: ApplicationState,
+    after: ApplicationState,
+    command: str,
+    writes: tuple[Put, ...] = (),
 ) -> None:
     """Publish one service's spec and routes from `after`, once any deploy of its application has finished.
 
@@ -115,17 +116,16 @@ def publish_service(
         OutdatedPlanError: The service is no longer as in `before`. Its application's other services may have changed.
         RefusedError: The cluster is newer than this toolkit, which could drop the settings that it does not know.
     """
-    servers = manager_remotes(fleet)
-    with application_lock(servers, before.name, command, print_message) as lock:
-        refuse_newer([server for server in servers if not server.is_disconnected])  # never wait for a dead manager
-        current = fetch_application(servers, before.name)
+    with session.application_lock(before.name, command) as lock:
+        session.check_versions()  # only now, because the lock may have waited for an upgrade
+        current = fetch_application(session.store, before.name)
         if (current.specs.get(name), _routes_of(current, name)) != (before.specs[name], _routes_of(before, name)):
             raise OutdatedPlanError(f"the service {name}")
         routes = (*(route for route in current.routes if route.service != name), *_routes_of(after, name))
         changed = replace(
             current.with_spec(after.specs[name]), routes=tuple(sorted(routes, key=lambda r: (r.domain, r.path)))
         )
-        publish_application(fleet, servers, ApplicationChange(before=current, after=changed, writes=writes), lock)
+        publish_application(session, ApplicationChange(before=current, after=changed, writes=writes), lock)
 
 
 def _routes_of(application: ApplicationState, service: str) -> list[Route]:

@@ -22,7 +22,6 @@ from ...common.formatting import join_truncated, pluralize, quote_value
 from ...config.model.cluster import Cluster
 from ...config.placement.capacity import check_change_fits
 from ...config.yaml.schema import with_suggestion
-from ...deploy.agent_versions import refuse_newer
 from ...deploy.container_data import fetch_container_risks, fetch_instance_risks, scales_down
 from ...deploy.data_risks import fetch_spec_risks
 from ...deploy.file_edits import revert_on_failure
@@ -36,13 +35,13 @@ from ...health.queries import (
     fetch_service_health,
     fetch_services_health,
     find_service,
-    manager_remotes,
     require_not_stopped,
     with_member_statuses,
 )
 from ...health.services import ServiceHealth, maintenance_lines, restart_notes, summarize_places
 from ...health.usage import Usage, fetch_usage
 from ...health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
+from ...session.agent_versions import refuse_outdated, too_old
 from ...session.artifacts.public_scan import check_public_page
 from ...session.console.attach import AttachedTerminal, run_attached
 from ...session.console.audit_hooks import record_change_start
@@ -51,11 +50,8 @@ from ...session.console.inputs import load_inventory, load_with_services, traili
 from ...session.console.names import resolve_service
 from ...session.console.options import parse_comma_list
 from ...session.console.output import confirm, print_json, print_message
-from ...session.consul_client.api import query_first_server
-from ...session.consul_client.application_lock import application_lock
 from ...session.consul_client.published_services import read_deployed_services
-from ...session.facts.managers import reachable_managers
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.operations import require_state_present
 from ...session.workspace.services_file import SERVICES_FILE, load_services_file, set_replicas
 from ...storage.volumes.risk_review import accept_risks, review_risks
@@ -73,14 +69,14 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
     """List the services with their instances, hosts, and total use of memory and CPU (100% is one core)."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        require_state_present(fleet)
-        health = fetch_services_health(manager_remotes(fleet))
+    with Session(cluster) as session:
+        require_state_present(session)
+        health = fetch_services_health(session)
         if name:
             database = replicated_databases(health).get(name)
             health = replace(health, services=database.services if database else (find_service(health, name),))
-        health = with_member_statuses(fleet, health)
-        usage = fetch_usage(fleet, health)
+        health = with_member_statuses(session, health)
+        usage = fetch_usage(session, health)
     problems = [problem.text for problem in database_problems(health)]
     if json:
         print_json([record | asdict(usage.get(record["name"], Usage())) for record in services_json(health)])
@@ -159,23 +155,25 @@ def scale(
         raise InputError([f"COUNT {quote_value(count)}: must be a number of instances"], f"inv service.scale {name} 3")
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        application, servers = changes.fetch_owner(fleet, name), manager_remotes(fleet)
+    with Session(cluster) as session:
+        application = changes.fetch_owner(session, name)
         spec, instances = changes.with_replicas(application.specs[name], int(count)), pluralize(int(count), "instance")
-        accept_risks(fetch_spec_risks(servers, spec, read_deployed_services(servers)), None, yes=yes)
-        health = fetch_services_health(servers)
+        accept_risks(fetch_spec_risks(session.store, spec, read_deployed_services(session.store)), None, yes=yes)
+        health = fetch_services_health(session)
         check_change_fits(health.workload, health.workload.with_spec(spec))
         risks = (
-            fetch_instance_risks(fleet, health.workload, service=name) if scales_down(application.specs[name], spec) else ()
+            fetch_instance_risks(session, health.workload, service=name)
+            if scales_down(application.specs[name], spec)
+            else ()
         )
         accepted = review_risks(risks, accept_risk, yes=yes)
         with _scaling_checkout(cluster, spec):
             if spec != application.specs[name]:
                 confirm(f"Scale {name} to {instances} in {cluster.name}{accepted}?", yes)
                 scaled = application.with_spec(spec)
-                changes.publish_service(fleet, name, application, scaled, f"service.scale {name} {count}")
+                changes.publish_service(session, name, application, scaled, f"service.scale {name} {count}")
         # The cluster has the new count, so a failed wait must not revert the file.
-        wait_for_services(fleet, read_deployed_services(servers), {name})
+        wait_for_services(session, read_deployed_services(session.store), {name})
     when = f" after inv service.start {name}" if find_service(health, name).is_stopped else ""
     print_message(f"{name}: {instances}{when}")
 
@@ -187,18 +185,19 @@ def stop(
     """Stop a service, or suspend a job and end its current run. This lasts until `service.start`, even across deploys."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        application = changes.fetch_owner(fleet, name)
+    with Session(cluster) as session:
+        refuse_outdated(too_old(session.check_versions(session.managers)))  # as the primary, one would ignore the stop
+        application = changes.fetch_owner(session, name)
         spec, names = application.specs[name], changes.whole_service(application, name, "stop")
         if spec.is_static_site:
             raise InputError([f"{name} is a static site, and has no instances"], f"inv service.maintenance {name} on")
         if dependents := [other.name for other in application.specs.values() if name in other.depends_on]:
             print_message(f"warning: this does not stop the services that depend on {name}: {', '.join(dependents)}")
         action = f"Suspend {name} and end any current run in" if spec.is_job else f"Stop {name} on all hosts of"
-        workload = fetch_services_health(manager_remotes(fleet)).workload
-        accepted = review_risks(fetch_instance_risks(fleet, workload, service=name), accept_risk, yes=yes)
+        workload = fetch_services_health(session).workload
+        accepted = review_risks(fetch_instance_risks(session, workload, service=name), accept_risk, yes=yes)
         confirm(f"{action} {cluster.name}{accepted}?", yes)
-        stops.stop_services(fleet, application, names, f"service.stop {name}")
+        stops.stop_services(session, application, names, f"service.stop {name}")
     print_message(f"{name} is {'suspended' if spec.is_job else 'stopped'}; to resume it: inv service.start {name}")
 
 
@@ -227,18 +226,18 @@ def restart(
     """Restart a service's instances one at a time. Unless it is stop-first, each replacement becomes healthy first."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        state = fetch_restart_state(fleet, name)
+    with Session(cluster, changes=True) as session:
+        state = fetch_restart_state(session, name)
         require_not_stopped(state.service)
         hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
         if hosts and state.in_place_reason and not state.members:
             print_message(f"Each instance of {name} stops before it starts again, because {state.in_place_reason}.")
-        workload = fetch_services_health(manager_remotes(fleet)).workload
-        accepted = review_risks(fetch_instance_risks(fleet, workload, service=name), accept_risk, yes=yes)
+        workload = fetch_services_health(session).workload
+        accepted = review_risks(fetch_instance_risks(session, workload, service=name), accept_risk, yes=yes)
         members = "".join(f"{member}, " for member in state.members if member != name)
         order = f"{members}then {name}" if members else name
         confirm(f"Restart {order} on {hosts or 'no host'}, one at a time{accepted}?", yes)
-        restart_service(fleet, state, print_message)
+        restart_service(session, state)
 
 
 @command(positional=["name"], help={"name": "service or job name", "detach": "do not wait for the service or the run"})
@@ -246,30 +245,30 @@ def start(c: Context, name: str, detach: bool = False, env: str = "", inventory_
     """Resume a stopped service or the schedule of a suspended job. A job that is not suspended runs now."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        service = fetch_service_health(fleet, name)
+    with Session(cluster, changes=True) as session:
+        service = fetch_service_health(session, name)
         if service.is_stopped or service.is_stop_applied or not service.job:
-            _resume(fleet, service, detach=detach)
+            _resume(session, service, detach=detach)
             return
         record_change_start(f"run {name}")
-        host, due = jobs.start_run(fleet, name)
+        host, due = jobs.start_run(session, name)
         print_message(f"{name} is running on {host}; inv service.logs {name} --follow shows its output")
         if detach:
             return
-        run = jobs.wait_for_run(fleet, name, due)
+        run = jobs.wait_for_run(session, name, due)
     print_message(f"{name}: {run.describe()}")
     if run.result != "ok":
         raise Exit(code=1)
 
 
-def _resume(fleet: Fleet, service: ServiceHealth, *, detach: bool) -> None:
-    name, application = service.name, changes.fetch_owner(fleet, service.name)
+def _resume(session: Session, service: ServiceHealth, *, detach: bool) -> None:
+    name, application = service.name, changes.fetch_owner(session, service.name)
     names = changes.whole_service(application, name, "start")
     if service.is_stopped or service.is_stop_applied:
         record_change_start(f"resume {name}")
         deferred = [name] if service.is_release_deferred else []
-        upload_before_release(fleet, manager_remotes(fleet), application, deferred, print_message)
-        stops.resume_services(fleet, application, names, f"service.start {name}")
+        upload_before_release(session, application, deferred, print_message)
+        stops.resume_services(session, application, names, f"service.start {name}")
         schedule_note = "; it runs at its next scheduled time" if service.job else ""
         print_message(f"{name} is resumed{schedule_note}")
     elif service.desired != 0:
@@ -280,7 +279,7 @@ def _resume(fleet: Fleet, service: ServiceHealth, *, detach: bool) -> None:
         raise InputError([f"{name} is deployed with `replicas: 0`, so it does not run"], f"inv service.scale {name} 1")
     if not detach:
         updated = () if service.is_reverted else {name}
-        wait_for_services(fleet, read_deployed_services(manager_remotes(fleet)), {name}, updated=updated)
+        wait_for_services(session, read_deployed_services(session.store), {name}, updated=updated)
 
 
 @command(
@@ -309,12 +308,12 @@ def maintenance(
     if page and (problem := check_public_page(cluster.source.parent / page, content)):
         raise InputError([f"--page {quote_value(page)}: {problem}"], "use an HTML page without credentials")
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        before = changes.fetch_owner(fleet, name)
+    with Session(cluster) as session:
+        before = changes.fetch_owner(session, name)
         after = changes.with_maintenance(before, name, stops.new_request() if state == "on" else None, content)
         if after != before:
             confirm(f"Turn maintenance {state} for {name} in {cluster.name}?", yes)
-            changes.publish_service(fleet, name, before, after, f"service.maintenance {name} {state}")
+            changes.publish_service(session, name, before, after, f"service.maintenance {name} {state}")
     if state == "off" and any(route.maintenance for route in after.routes if route.service == name):
         raise InputError(
             [f"{name} stays in maintenance, because it is deployed with the key `maintenance`"],
@@ -338,16 +337,16 @@ def rollback(
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        facts, _ = probe_when_unlocked(fleet, (), print_message)
-        refuse_newer([fleet[host] for host in facts])
-        servers = fleet.select(reachable_managers(cluster, facts)) or manager_remotes(fleet)
-        planned = query_first_server(servers, lambda consul: plan_service_rollback(consul, name))
-        services = read_deployed_services(servers)
-        workload = fetch_services_health(manager_remotes(fleet)).workload
+    with Session(cluster) as session:
+        facts, _ = probe_when_unlocked(session, ())
+        session.check_versions(session[host] for host in facts)
+        reachable = session.via(session.via_reachable(facts).managers or session.managers)
+        planned = reachable.query(lambda consul: plan_service_rollback(consul, name))
+        services = read_deployed_services(reachable.store)
+        workload = fetch_services_health(session).workload
         replaced, assigned = [planned.application.specs[name]], {name: workload.hosts_of(name)}
-        risks = () if planned.is_running else fetch_spec_risks(servers, planned.spec, services)
-        risks += () if planned.is_running else fetch_container_risks(fleet, facts, replaced, assigned)
+        risks = () if planned.is_running else fetch_spec_risks(reachable.store, planned.spec, services)
+        risks += () if planned.is_running else fetch_container_risks(session, facts, replaced, assigned)
         accepted = review_risks(risks, accept_risk, yes=yes)
         if planned.is_running:
             print_message(f"{name} was reverted and already runs the previous version")
@@ -359,12 +358,12 @@ def rollback(
                 print_message(f"warning: {other} shares its code with {name}, but is not rolled back")
             confirm(f"Replace the instances of {name}{accepted}?", yes)
         before, command_line = planned.application, f"service.rollback {name}"
-        with application_lock(servers, before.name, command_line, print_message):
+        with reachable.application_lock(before.name, command_line):
             if not planned.is_running:
-                supply_rollback(fleet, servers, planned.spec, facts)
-            changes.publish_service(fleet, name, before, before.with_spec(planned.spec), command_line, planned.writes)
+                supply_rollback(reachable, planned.spec, facts)
+            changes.publish_service(session, name, before, before.with_spec(planned.spec), command_line, planned.writes)
         print_message("services.yml was not changed: deploys keep this version until its definition or source changes")
-        wait_for_services(fleet, services, {name}, updated={name})
+        wait_for_services(session, services, {name}, updated={name})
 
 
 @command(name="exec", positional=["name"], help=_INSTANCE_HELP)
@@ -384,20 +383,22 @@ def _run_program(verb: str, cluster: Cluster, name: str, host: str, env: str) ->
     program = trailing_command(f"service.{verb} {name} -- sh")
     name = resolve_service(cluster, name, env)
     terminal = AttachedTerminal()
-    with Fleet(cluster) as fleet:
-        instance_host, slot, spec = _select_instance(fleet, name, host, needs_instance=verb == "exec")
+    with Session(cluster) as session:
+        instance_host, slot, spec = _select_instance(session, name, host, needs_instance=verb == "exec")
         target, preamble = naming.instance_name(name, slot), b""
         if spec:
-            one_off.prepare_worker(fleet, spec, instance_host)
+            one_off.prepare_worker(session, spec, instance_host)
             target, preamble = "-", encode_frame(STDIN, encode(spec))
         if terminal.has_terminal:
             print_message(f"{name} on {naming.instance_place(instance_host, slot)}")
         row = calls.EXEC_IN_INSTANCE if verb == "exec" else calls.RUN_ONE_OFF
         request = InstanceCommand(target, *terminal.arguments, program)
-        run_attached(terminal, fleet[instance_host], row, request, f"inv service.{verb} {name} -- …", preamble)
+        run_attached(terminal, session[instance_host], row, request, f"inv service.{verb} {name} -- …", preamble)
 
 
-def _select_instance(fleet: Fleet, name: str, place: str, *, needs_instance: bool) -> tuple[str, int, ServiceSpec | None]:
+def _select_instance(
+    session: Session, name: str, place: str, *, needs_instance: bool
+) -> tuple[str, int, ServiceSpec | None]:
     """Return the host and slot of an instance, preferring a healthy one. `place` is empty, `HOST` or `HOST/SLOT`.
 
     Without `needs_instance`, a service that has no instance gets a worker and the spec to send to it.
@@ -412,9 +413,9 @@ def _select_instance(fleet: Fleet, name: str, place: str, *, needs_instance: boo
             [f"--host {quote_value(place)}: must be HOST or HOST/SLOT, such as w1/2"], f"inv service.list --name {name}"
         )
     try:
-        health = fetch_services_health(manager_remotes(fleet))
+        health = fetch_services_health(session)
     except (HostError, MultipleErrors) as error:
-        workers = [worker.name for worker in fleet.cluster.hosts_with_role("worker")]
+        workers = [worker.name for worker in session.cluster.hosts_with_role("worker")]
         if host in workers:
             return host, int(slot or 1), None
         message = f"no manager can report where {name} runs ({error.first_line})"

@@ -12,12 +12,12 @@ from nexus_agents.protocol.spec import NetworkMode, PortProtocol, ServiceSpec
 
 from ...common.errors import InputError, NexusError
 from ...config.model.postgres import PASSWORD_VARIABLE, find_databases
-from ...health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes, require_not_stopped
+from ...health.queries import fetch_service_health, fetch_services_health, find_service, require_not_stopped
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory
 from ...session.console.names import resolve_service
 from ...session.console.output import print_errors, print_message
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.forwarding import find_free_port, forward_local_port
 from ...storage.postgres.queries import run_in_server
 
@@ -48,19 +48,19 @@ def forward(
         raise InputError([f"--remote-port {remote_port} is out of range (1-65535)"], "omit it to use the service's port")
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        health = fetch_services_health(manager_remotes(fleet))
+    with Session(cluster) as session:
+        health = fetch_services_health(session)
         require_not_stopped(find_service(health, name))
         target = select_port(name, health.workload.specs.get(name), remote_port)
         local = find_free_port(port, default_local_port(target))
         address = f"127.0.0.1:{local}"
         if database := find_databases(health.workload.specs.values()).get(name):
-            secret = run_in_server(fleet, health, database, ["printenv", PASSWORD_VARIABLE])[:-1] if password else ""
+            secret = run_in_server(session, health, database, ["printenv", PASSWORD_VARIABLE])[:-1] if password else ""
             address = database_url(database.specs[-1], address, secret)
         elif password:
             raise InputError([f"--password: {name} is not a database with the key postgres"], "omit --password")
-        _connect(fleet, name, target).close()
-        with forward_local_port(local, lambda: _connect_client(fleet, name, target), _MAX_CONNECTIONS):
+        _connect(session, name, target).close()
+        with forward_local_port(local, lambda: _connect_client(session, name, target), _MAX_CONNECTIONS):
             try:
                 print(address, flush=True)
                 advice = " --password adds the password." if database and not password else ""
@@ -92,18 +92,18 @@ def database_url(server: ServiceSpec, address: str, password: str) -> str:
     return f"postgresql://{login}@{address}/{server.env['POSTGRES_DB']}"
 
 
-def _connect(fleet: Fleet, name: str, port: int) -> Channel:
+def _connect(session: Session, name: str, port: int) -> Channel:
     """Look the instance up each time: after a deploy, its address can belong to another service."""
-    service = fetch_service_health(fleet, name)
+    service = fetch_service_health(session, name)
     if not (running := [instance for instance in service.instances if not instance.host_down]):
         raise NexusError(f"{name} is not running on any host", "inv status")
     instance = min(running, key=lambda i: (not i.passing, not i.current))
-    return fleet[instance.host].open_tcp(instance.address or "127.0.0.1", port)
+    return session[instance.host].open_tcp(instance.address or "127.0.0.1", port)
 
 
-def _connect_client(fleet: Fleet, name: str, port: int) -> Channel:
+def _connect_client(session: Session, name: str, port: int) -> Channel:
     try:
-        return _connect(fleet, name, port)
+        return _connect(session, name, port)
     except NexusError as error:
         print_errors(error)
         raise

@@ -11,11 +11,10 @@ from nexus_agents.protocol.volumes import VolumePlacement
 from ...common.errors import InputError
 from ...config.model.service import VOLUMES_DIRECTORY
 from ...config.placement.capacity import Workload
-from ...deploy.agent_versions import find_outdated, refuse_outdated
-from ...health.queries import manager_remotes
-from ...session.consul_client.kv import KvStore, Put
+from ...session.agent_versions import refuse_outdated, too_old
+from ...session.consul_client.kv import Put
+from ...session.context import Session
 from ...session.ssh.errors import checked
-from ...session.ssh.fleet import Fleet
 from ...storage.volumes.store import PlacementStore
 
 
@@ -51,11 +50,10 @@ def _volume_hosts(workload: Workload, spec: ServiceSpec) -> set[str]:
     return hosts or {host for host, specs in running.forecast().assignments.items() if spec.name in specs}
 
 
-def prepare_worker(fleet: Fleet, spec: ServiceSpec, host: str) -> None:
+def prepare_worker(session: Session, spec: ServiceSpec, host: str) -> None:
     """Create the volumes that were never used, as before a job's first run. Raises InputError if one is unavailable."""
-    refuse_outdated(find_outdated([fleet[host]]))
-    servers = manager_remotes(fleet)
-    store, placements = KvStore(servers), PlacementStore(servers).all()
+    refuse_outdated(too_old(session.check_versions([session[host]])).keys() & {host})
+    store, placements = session.store, PlacementStore(session.store).all()
     for volume in () if spec.replicas.all else spec.pinned_volumes:
         placement = placements.get(volume)
         has_data = any(name == volume for _, name in keys.VOLUME_MARKERS.names_in(store.list_keys(keys.REPORTS)))
@@ -65,6 +63,6 @@ def prepare_worker(fleet: Fleet, spec: ServiceSpec, host: str) -> None:
             continue
         if placement or has_data:
             raise InputError([f"the host of the volume {volume} is unknown"], "inv volume.list")
-        checked(fleet[host].host, fleet[host].run(["mkdir", "-p", "-m", "0755", f"{VOLUMES_DIRECTORY}/{volume}"]))
+        checked(session[host].host, session[host].run(["mkdir", "-p", "-m", "0755", f"{VOLUMES_DIRECTORY}/{volume}"]))
         record = Put(keys.VOLUMES.of(volume), VolumePlacement(host=host), index=0)
         store.transact((record, Put(keys.VOLUME_MARKERS.of(host, volume), True)))

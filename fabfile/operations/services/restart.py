@@ -17,13 +17,13 @@ from nexus_agents.protocol.view import KvView
 
 from ...common.errors import HostError
 from ...common.formatting import sanitize_line
-from ...health.queries import find_service, manager_remotes
+from ...health.queries import find_service
 from ...health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from ...health.services_parser import KV_PREFIXES, live_hosts, parse_services_health
 from ...health.wait import poll, restart_instance
-from ...session.consul_client.api import Consul, query_first_server
+from ...session.consul_client.api import Consul
 from ...session.consul_client.kv import Delete, KvStore, Put
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 
 _MARGIN = 30.0  # seconds beyond the cluster's own limits, so that the primary reports a failure first
 _MEMBER_TIMEOUT = 300.0  # seconds for one member to get its turn, stop, start and catch up
@@ -93,51 +93,53 @@ def parse_restart_state(name: str, values: KvView, checks: Sequence[Mapping[str,
     return RestartState(health, service, specs, request, draining)
 
 
-def fetch_restart_state(fleet: Fleet, name: str) -> RestartState:
+def fetch_restart_state(session: Session, name: str) -> RestartState:
     """Read a service's state. Raises HostError if no manager responds, and InputError if there is no such service."""
-    return _fetch_states(fleet, [name])[0]
+    return _fetch_states(session, [name])[0]
 
 
-def _fetch_states(fleet: Fleet, names: Sequence[str]) -> list[RestartState]:
+def _fetch_states(session: Session, names: Sequence[str]) -> list[RestartState]:
     def query(consul: Consul) -> list[RestartState]:
         values, checks = KvStore(consul).get_prefixes(KV_PREFIXES), consul.request("GET", "/v1/health/state/any")
         return [parse_restart_state(name, values, checks) for name in names]
 
-    return query_first_server(manager_remotes(fleet), query)
+    return session.query(query)
 
 
-def restart_service(fleet: Fleet, state: RestartState, report: Callable[[str], None]) -> None:
-    """Restart all instances, and `report` each one. A start-first restart continues if this process is interrupted.
+def restart_service(session: Session, state: RestartState) -> None:
+    """Restart all instances, and report each one. A start-first restart continues if this process is interrupted.
 
     Raises:
         HostError: An instance did not become healthy. The remaining ones were not restarted.
     """
     name, instances = state.service.name, state.service.instances
     if state.members:
-        _restart_members(fleet, state, report)
+        _restart_members(session, state)
     if name in state.members:
         return
     if state.in_place_reason or not instances:
         for instance in instances:
-            restart_instance(fleet, name, instance, state.start_timeout)
-            report(f"{name} on {instance.place}: restarted, passing")
-        report(f"{name}: {len(instances)} of {len(instances)} restarted")
+            restart_instance(session, name, instance, state.start_timeout)
+            session.report(f"{name} on {instance.place}: restarted, passing")
+        session.report(f"{name}: {len(instances)} of {len(instances)} restarted")
     else:
         request = RestartRequest(id=uuid.uuid4().hex[:12])
-        store, key = KvStore(manager_remotes(fleet)), keys.RESTART_REQUESTS.of(name)
+        store, key = session.store, keys.RESTART_REQUESTS.of(name)
         store.put(key, request)
-        follow_restart(request.id, poll(lambda: fetch_restart_state(fleet, name)), lambda: store.delete(key), report)
+        follow_restart(
+            request.id, poll(lambda: fetch_restart_state(session, name)), lambda: store.delete(key), session.report
+        )
 
 
-def _restart_members(fleet: Fleet, state: RestartState, report: Callable[[str], None]) -> None:
+def _restart_members(session: Session, state: RestartState) -> None:
     """Request all restarts at once. The primary chooses their order, also if this process is interrupted."""
-    names = [member.service.name for member in _fetch_states(fleet, state.members) if member.specs]
+    names = [member.service.name for member in _fetch_states(session, state.members) if member.specs]
     if not names:
         raise HostError("cluster", f"no live host runs {', '.join(state.members)}", "inv status")
-    store, request = KvStore(manager_remotes(fleet)), RestartRequest(id=uuid.uuid4().hex[:12])
+    store, request = session.store, RestartRequest(id=uuid.uuid4().hex[:12])
     store.transact([Put(keys.RESTART_REQUESTS.of(name), request) for name in names])
     try:
-        follow_members(poll(lambda: _fetch_states(fleet, names)), report)
+        follow_members(poll(lambda: _fetch_states(session, names)), session.report)
     except HostError:
         store.transact([Delete(keys.RESTART_REQUESTS.of(name)) for name in names])
         raise

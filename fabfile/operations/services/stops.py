@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
@@ -12,17 +12,13 @@ from nexus_agents.protocol.hosts import OperatorRequest
 from ...common.errors import HostError, OutdatedPlanError
 from ...common.operator_name import operator_name
 from ...config.model.application import ApplicationState
-from ...deploy.agent_versions import find_outdated, refuse_outdated
-from ...health.queries import manager_remotes
 from ...health.services import ServiceHealth
 from ...health.wait import poll_services
 from ...session.console.activity import Activity
 from ...session.console.output import print_message
-from ...session.consul_client.application_lock import application_lock
 from ...session.consul_client.kv import Delete, KvStore, Put
 from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet
-from ...session.ssh.remote import Remote
+from ...session.context import Session
 from .jobs import RESPONSE_TIMEOUT
 
 
@@ -31,40 +27,36 @@ def new_request() -> OperatorRequest:
     return OperatorRequest(since=round(time.time()), requested_by=operator_name())
 
 
-def stop_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:
+def stop_services(session: Session, application: ApplicationState, names: Collection[str], command: str) -> None:
     """Stop services in one transaction, and wait until their processes have exited. An existing stop is left as it is.
 
     Raises:
-        RefusedError: A manager would ignore the stop as the primary.
         HostError: The stop is recorded, but has not taken effect in time.
     """
-    servers = manager_remotes(fleet)
-    refuse_outdated(find_outdated(servers))
-    with application_lock(servers, application.name, command, print_message) as lock:
-        published = fetch_published_services(servers)
+    with session.application_lock(application.name, command) as lock:
+        published = fetch_published_services(session.store)
         if not published.services.keys() >= set(names):
             raise OutdatedPlanError(f"the application {application.name}")
         writes = [Put(keys.STOPS.of(name), new_request()) for name in names if name not in published.stops]
-        KvStore(servers).transact((lock.fence, *writes))
+        session.store.transact((lock.fence, *writes))
     specs = [application.specs[name] for name in names]
     seconds = max(spec.drain_timeout + spec.stop_timeout for spec in specs)
-    for service in _wait(fleet, names, RESPONSE_TIMEOUT + seconds, _pending_stop):
+    for service in _wait(session, names, RESPONSE_TIMEOUT + seconds, _pending_stop):
         for host in service.unconfirmed_hosts:
             print_message(f"warning: {host} is down; if it is only disconnected, it runs {service.name} until it reconnects")
 
 
-def stop_for_recovery(servers: Sequence[Remote], names: Collection[str]) -> None:
+def stop_for_recovery(store: KvStore, names: Collection[str]) -> None:
     """Stop services before they are published, so that they never start. Raises HostError."""
     for name in names:
-        KvStore(servers).put(keys.STOPS.of(name), replace(new_request(), for_recovery=True))
+        store.put(keys.STOPS.of(name), replace(new_request(), for_recovery=True))
 
 
-def resume_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:
+def resume_services(session: Session, application: ApplicationState, names: Collection[str], command: str) -> None:
     """End the stops in one transaction. Raises HostError if the primary does not apply that in time."""
-    servers = manager_remotes(fleet)
-    with application_lock(servers, application.name, command, print_message) as lock:
-        KvStore(servers).transact((lock.fence, *(Delete(keys.STOPS.of(name)) for name in names)))
-    _wait(fleet, names, RESPONSE_TIMEOUT, lambda service: "is waiting for the primary" if service.is_stop_applied else "")
+    with session.application_lock(application.name, command) as lock:
+        session.store.transact((lock.fence, *(Delete(keys.STOPS.of(name)) for name in names)))
+    _wait(session, names, RESPONSE_TIMEOUT, lambda service: "is waiting for the primary" if service.is_stop_applied else "")
 
 
 def _pending_stop(service: ServiceHealth) -> str:
@@ -74,10 +66,10 @@ def _pending_stop(service: ServiceHealth) -> str:
 
 
 def _wait(
-    fleet: Fleet, names: Collection[str], seconds: float, pending: Callable[[ServiceHealth], str]
+    session: Session, names: Collection[str], seconds: float, pending: Callable[[ServiceHealth], str]
 ) -> list[ServiceHealth]:
     """Return the services once `pending` returns no text for any of them."""
-    deadline, readings = time.monotonic() + seconds, poll_services(fleet)
+    deadline, readings = time.monotonic() + seconds, poll_services(session)
     with Activity("services") as activity:
         while True:
             services = [service for service in next(readings).services if service.name in names]

@@ -57,14 +57,14 @@ def prune_records(remote: Remote, newest: AuditRecord) -> None:
         store.delete(key)
 
 
-def read_records(servers: Iterable[Remote]) -> list[AuditRecord]:
+def read_records(managers: Iterable[Remote]) -> list[AuditRecord]:
     """Read all records from the first server that responds. Works without a Raft leader.
 
     Raises:
         HostError: No server responds.
     """
     errors = []
-    for remote in servers:
+    for remote in managers:
         try:
             stored = _store(remote, stale=True).get_prefix(AUDIT).all(AUDIT)
             records = map(parse_record, stored.values())

@@ -17,6 +17,7 @@ from ...common.formatting import join_truncated, quote_value
 from ...config.model.application import list_applications
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published
+from ..consul_client.kv import KvStore
 from ..consul_client.published_services import read_published_services
 from ..ssh.fleet import Fleet
 from ..workspace.services_file import load_application
@@ -125,4 +126,4 @@ def resolve_volume(cluster: Cluster, name: str, env: str = "") -> str:
 def _fetch_published(cluster: Cluster) -> Published:
     """Return an empty state if no manager responds, because logs, exec and live backups work without one."""
     with Fleet(cluster, cluster.hosts_with_role("manager")) as managers:
-        return read_published_services(managers, stale=True) or Published()
+        return read_published_services(KvStore(managers, stale=True)) or Published()

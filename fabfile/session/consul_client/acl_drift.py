@@ -21,7 +21,7 @@ class _UnknownTokenError(Exception):
     """Consul does not recognize the management token, or it has lost its permissions."""
 
 
-def detect_acl_drift(servers: Iterable[Remote], cluster: Cluster, secrets: Secrets | None) -> tuple[str, ...] | None:
+def detect_acl_drift(managers: Iterable[Remote], cluster: Cluster, secrets: Secrets | None) -> tuple[str, ...] | None:
     """Compare the desired ACLs with those on the first server that responds.
 
     Returns:
@@ -33,7 +33,7 @@ def detect_acl_drift(servers: Iterable[Remote], cluster: Cluster, secrets: Secre
         return None
     desired = acl_policies.desired_acls(cluster, secrets)
     refused = False
-    for server in servers:
+    for server in managers:
         try:
             with parsing_host_data(server.host.name, "Consul's ACLs"):
                 return _query_drift(server, desired, secrets)

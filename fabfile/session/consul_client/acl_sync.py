@@ -30,7 +30,7 @@ _RESPONSE_LABEL = "Consul's ACL response"
 _RESET_INDEX = re.compile(r"reset index: (\d+)")
 
 
-def sync_acls(servers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> Secrets:
+def sync_acls(managers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> Secrets:
     """Bootstrap the ACL system if necessary, then apply the policies and tokens that differ.
 
     Safe to re-run if interrupted: the management token is saved before it is used, and every write is idempotent.
@@ -41,10 +41,10 @@ def sync_acls(servers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> 
     Raises:
         ApplyError: The ACL system did not become ready in time.
     """
-    secrets = _ensure_management_token(servers, cluster, secrets)
-    for server in servers:
+    secrets = _ensure_management_token(managers, cluster, secrets)
+    for server in managers:
         server.token = secrets.management
-    server = _first_ready_server(servers)
+    server = _first_ready_server(managers)
     desired = acl_policies.desired_acls(cluster, secrets)
     with parsing_host_data(server.host.name, _RESPONSE_LABEL):
         changes, existing = _fetch_changes(server, desired)
@@ -109,19 +109,19 @@ def _token_call(grant: acl_policies.TokenSpec, secrets: Secrets, exists: bool) -
     return ("PUT", f"/v1/acl/token/{grant.accessor}" if exists else "/v1/acl/token", body)
 
 
-def _ensure_management_token(servers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> Secrets:
+def _ensure_management_token(managers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> Secrets:
     """Return the secrets with a valid management token. A new token is saved before it is returned."""
-    if secrets.management and _is_token_valid(servers, secrets.management):
+    if secrets.management and _is_token_valid(managers, secrets.management):
         return secrets
-    management = _bootstrap(servers)
+    management = _bootstrap(managers)
     # An earlier token shows that these secrets have run another Consul. Record that before the token is replaced.
     state = OwnershipState.RECOVERED if secrets.management else OwnershipState.OWNER
-    _retry_until_ready(servers, lambda server: create_ownership(Consul(server, management), secrets, state))
+    _retry_until_ready(managers, lambda server: create_ownership(Consul(server, management), secrets, state))
     ClusterVault(cluster).update(lambda current: replace(current, management=management))
     return replace(secrets, management=management)
 
 
-def _is_token_valid(servers: Sequence[Remote], token: str) -> bool:
+def _is_token_valid(managers: Sequence[Remote], token: str) -> bool:
     """Return whether the cluster recognizes the token. It does not after all hosts were reinstalled, for example."""
 
     def attempt(server: Remote) -> bool:
@@ -133,10 +133,10 @@ def _is_token_valid(servers: Sequence[Remote], token: str) -> bool:
             raise
         return True
 
-    return _retry_until_ready(servers, attempt)
+    return _retry_until_ready(managers, attempt)
 
 
-def _bootstrap(servers: Sequence[Remote]) -> str:
+def _bootstrap(managers: Sequence[Remote]) -> str:
     """Create the management token.
 
     If an earlier run was killed between creating and saving it, the bootstrap is reset using Consul's documented procedure.
@@ -148,10 +148,10 @@ def _bootstrap(servers: Sequence[Remote]) -> str:
         except ConsulApiError as error:
             reset_index = _RESET_INDEX.search(error.body)
             if error.code == 403 and reset_index:
-                return _reset_bootstrap(servers, reset_index[1])
+                return _reset_bootstrap(managers, reset_index[1])
             raise
 
-    return _retry_until_ready(servers, attempt)
+    return _retry_until_ready(managers, attempt)
 
 
 def _request_bootstrap_token(server: Remote) -> str:
@@ -159,37 +159,37 @@ def _request_bootstrap_token(server: Remote) -> str:
         return str(Consul(server, None).request("PUT", "/v1/acl/bootstrap")["SecretID"])
 
 
-def _first_ready_server(servers: Sequence[Remote]) -> Remote:
+def _first_ready_server(managers: Sequence[Remote]) -> Remote:
     """Return the first server that accepts the management token."""
 
     def attempt(server: Remote) -> Remote:
         Consul(server).request("GET", "/v1/acl/token/self")
         return server
 
-    return _retry_until_ready(servers, attempt)
+    return _retry_until_ready(managers, attempt)
 
 
-def _reset_bootstrap(servers: Sequence[Remote], index: str) -> str:
+def _reset_bootstrap(managers: Sequence[Remote], index: str) -> str:
     """Bootstrap again. The reset file goes to every server, because Consul reads (and deletes) only the leader's copy."""
     file = "/var/lib/consul/acl-bootstrap-reset"
     as_consul = ["setpriv", "--reuid=consul", "--regid=consul", "--clear-groups"]  # root would follow that user's symlink
-    for server in servers:
+    for server in managers:
         server.run([*as_consul, "sh", "-c", f'umask 077; printf %s "$1" > {file}', "sh", index])
     try:
-        return _request_bootstrap_token(servers[0])
+        return _request_bootstrap_token(managers[0])
     finally:
-        for server in servers:
+        for server in managers:
             server.run(["rm", "-f", "/var/lib/consul/acl-bootstrap-reset"])
 
 
-def _retry_until_ready[T](servers: Sequence[Remote], attempt: Callable[[Remote], T]) -> T:
+def _retry_until_ready[T](managers: Sequence[Remote], attempt: Callable[[Remote], T]) -> T:
     """Try the servers in turn until one succeeds. Attempts fail while there is no leader or the ACL system is starting.
 
     Raises:
         ApplyError: No new kind of failure appeared within the timeout. The message has the last one.
     """
     attempts = Attempts(ACL_READY_TIMEOUT, 0.3)
-    for _, server in zip(attempts, cycle(servers), strict=False):
+    for _, server in zip(attempts, cycle(managers), strict=False):
         try:
             return attempt(server)
         except NexusError as error:

@@ -141,7 +141,7 @@ class Consul(BaseConsul):  # type: ignore[misc]
 
 
 def query_first_server[T](
-    servers: Iterable[Remote], query: Callable[[Consul], T | None], *, waits_for_election: bool = False
+    managers: Iterable[Remote], query: Callable[[Consul], T | None], *, waits_for_election: bool = False
 ) -> T:
     """Run `query` on each server in turn, and return the first result that is not None.
 
@@ -154,7 +154,7 @@ def query_first_server[T](
     Raises:
         HostError: No server returned a result. The message has one line per failed server.
     """
-    remotes = sorted(servers, key=lambda remote: bool(remote.is_disconnected))
+    remotes = sorted(managers, key=lambda remote: bool(remote.is_disconnected))
     for _ in Attempts(_ELECTION_TIMEOUT if waits_for_election else 0, _ELECTION_INTERVAL):
         errors: list[HostError] = []
         for remote in remotes:

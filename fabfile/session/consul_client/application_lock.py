@@ -55,7 +55,7 @@ class ApplicationHolder:
 class ApplicationLock:
     """An application's lock, held by this process."""
 
-    def __init__(self, session: _Session, app: str, holder: LockHolder) -> None:
+    def __init__(self, session: _ConsulSession, app: str, holder: LockHolder) -> None:
         self._session, self._app, self.holder = session, app, holder
 
     @property
@@ -79,11 +79,11 @@ class ApplicationLock:
             raise LockLostError(f"the lock of application {self._app}")
 
 
-class _Session:
+class _ConsulSession:
     """A Consul session that is renewed in the background until it is closed."""
 
-    def __init__(self, servers: Sequence[Remote], name: str) -> None:
-        self._servers, self._closed = list(servers), Event()
+    def __init__(self, managers: Sequence[Remote], name: str) -> None:
+        self._managers, self._closed = list(managers), Event()
         # No health checks: the session must outlive the manager that created it. No lock-delay: writes are fenced.
         body = {"Name": name, "TTL": f"{SESSION_TTL}s", "Behavior": "delete", "LockDelay": "1ms"}
         self.id = self._put("create", {**body, "Checks": [], "NodeChecks": []})
@@ -119,14 +119,14 @@ class _Session:
             return consul.host, str(session["ID"]) if isinstance(session, dict) else ""
 
         with unguarded():
-            host, session_id = query_first_server(self._servers, request)
-        self._servers = sorted(self._servers, key=lambda remote: remote.host.name != host)
+            host, session_id = query_first_server(self._managers, request)
+        self._managers = sorted(self._managers, key=lambda remote: remote.host.name != host)
         return session_id
 
 
 @contextmanager
 def application_lock(
-    servers: Sequence[Remote], app: str, command: str, report: Reporter, *, changes_volumes: bool = False
+    managers: Sequence[Remote], app: str, command: str, report: Reporter, *, changes_volumes: bool = False
 ) -> Iterator[ApplicationLock]:
     """Hold the application's lock while the block runs. Wait while another process holds it or the cluster lock.
 
@@ -134,7 +134,7 @@ def application_lock(
     order of their names.
 
     Args:
-        servers: The managers. A majority of them must be reachable.
+        managers: A majority of them must be reachable.
         command: Shown to the processes that wait for this one.
         report: Receives a line for each holder that this process waits for.
         changes_volumes: True for a volume command. It has checked the hosts and the data before, so it does not wait
@@ -147,13 +147,13 @@ def application_lock(
     if app in held_application_locks:
         yield held_application_locks[app]
         return
-    store, holder = KvStore(servers), replace(new_lock_holder(command), changes_volumes=changes_volumes)
+    store, holder = KvStore(managers), replace(new_lock_holder(command), changes_volumes=changes_volumes)
     while True:
-        session = _Session(servers, f"nexus application {app}")
+        session = _ConsulSession(managers, f"nexus application {app}")
         try:
             is_acquired = store.acquire(APPLICATION_LOCKS.of(app), holder, session.id)
             # If this process has another application's lock, the cluster lock's holder is waiting for it.
-            blocking = fetch_blocking_lock(servers) if is_acquired and not held_application_locks else None
+            blocking = fetch_blocking_lock(managers) if is_acquired and not held_application_locks else None
             if is_acquired and not blocking:
                 held_application_locks[app] = ApplicationLock(session, app, holder)
                 yield held_application_locks[app]
@@ -164,17 +164,17 @@ def application_lock(
         if blocking and changes_volumes:
             raise LockBusyError(describe_cluster_lock(blocking), BUSY_HINT)
         if blocking:
-            wait_for_cluster_lock(servers, report)
+            wait_for_cluster_lock(managers, report)
         else:
-            _wait_for_application(servers, app, holder, report)
+            _wait_for_application(managers, app, holder, report)
 
 
-def _wait_for_application(servers: Sequence[Remote], app: str, waiter: LockHolder, report: Reporter) -> None:
-    store, reported = KvStore(servers), None
+def _wait_for_application(managers: Sequence[Remote], app: str, waiter: LockHolder, report: Reporter) -> None:
+    store, reported = KvStore(managers), None
     while holders := _parse_holders(store.view(APPLICATION_LOCKS.of(app))):
         current = holders[0]
         if not is_other_process(current.holder.origin):
-            destroy_session(servers, current.session)
+            destroy_session(managers, current.session)
             return
         if waiter.changes_volumes and current.holder.changes_volumes:
             raise LockBusyError(current.describe(), BUSY_HINT)
@@ -184,20 +184,20 @@ def _wait_for_application(servers: Sequence[Remote], app: str, waiter: LockHolde
         time.sleep(POLL_INTERVAL)
 
 
-def fetch_application_holders(servers: Sequence[Remote]) -> list[ApplicationHolder]:
+def fetch_application_holders(managers: Sequence[Remote]) -> list[ApplicationHolder]:
     """Return the application locks of other processes. Raises HostError if Consul is down or has no leader."""
 
     def query(consul: Consul) -> KvView | None:
         # Without a leader, a consistent read would take several seconds to fail.
         return KvStore(consul).get_prefix(APPLICATION_LOCKS) if consul.status.leader() else None
 
-    holders = _parse_holders(query_first_server(servers, query))
+    holders = _parse_holders(query_first_server(managers, query))
     return [held for held in holders if is_other_process(held.holder.origin)]
 
 
-def destroy_session(servers: Sequence[Remote], session: str) -> None:
+def destroy_session(managers: Sequence[Remote], session: str) -> None:
     """End another process's application lock. That process can no longer publish. Raises HostError."""
-    query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/session/destroy/{session}"))
+    query_first_server(managers, lambda consul: consul.request("PUT", f"/v1/session/destroy/{session}"))
 
 
 def _parse_holders(values: KvView) -> list[ApplicationHolder]:

@@ -58,12 +58,12 @@ class KvStore:
     reports a conflict although it was applied.
 
     Args:
-        servers: The managers to try in turn, starting with the last one that responded; or the only client to use.
+        managers: The managers to try in turn, starting with the last one that responded; or the only client to use.
         stale: Read a server's local copy, which needs no Raft leader. By default, reads are consistent.
     """
 
-    def __init__(self, servers: Iterable[Remote] | Consul, *, stale: bool = False) -> None:
-        self._servers = servers if isinstance(servers, Consul) else list(servers)
+    def __init__(self, managers: Iterable[Remote] | Consul, *, stale: bool = False) -> None:
+        self._managers = managers if isinstance(managers, Consul) else list(managers)
         self._consistency = "stale" if stale else "consistent"
 
     def read[T](self, key: Key[T]) -> T | None:
@@ -163,13 +163,13 @@ class KvStore:
             yield result
 
     def _call[T](self, request: Callable[[Consul], T], *, waits_for_election: bool = False) -> T:
-        if isinstance(self._servers, Consul):
-            with parsing_host_data(self._servers.host, "Consul's state"):
-                return request(self._servers)
+        if isinstance(self._managers, Consul):
+            with parsing_host_data(self._managers.host, "Consul's state"):
+                return request(self._managers)
         host, result = query_first_server(
-            self._servers, lambda consul: (consul.host, request(consul)), waits_for_election=waits_for_election
+            self._managers, lambda consul: (consul.host, request(consul)), waits_for_election=waits_for_election
         )
-        self._servers = sorted(self._servers, key=lambda remote: remote.host.name != host)
+        self._managers = sorted(self._managers, key=lambda remote: remote.host.name != host)
         return result
 
 

@@ -231,14 +231,14 @@ def revoke_cluster_lock(remotes: Sequence[Remote], lock_id: str) -> list[HostErr
     return for_each_host(remotes, lambda remote: run_lock_script(remote, "revoke", lock_id, str(LOCK_TTL)))[1]
 
 
-def _wait_for_applications(servers: Sequence[Remote], wait: Wait, report: Reporter) -> None:
+def _wait_for_applications(managers: Sequence[Remote], wait: Wait, report: Reporter) -> None:
     """Wait for the running application deploys. If Consul does not respond, they cannot publish either."""
     holders: list[ApplicationHolder] = []
     fetched_at = time.monotonic()
     while True:
         known = holders
         try:
-            holders, fetched_at = fetch_application_holders(servers), time.monotonic()
+            holders, fetched_at = fetch_application_holders(managers), time.monotonic()
         except HostError:
             if time.monotonic() - fetched_at > SESSION_TTL:  # a shorter failure may be an election
                 return

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hmac
-from collections.abc import Sequence
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
@@ -11,7 +10,6 @@ from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.model.secrets import Secrets
-from ..ssh.remote import Remote
 from .api import Consul
 from .kv import KvStore
 
@@ -26,14 +24,14 @@ def create_ownership(consul: Consul, secrets: Secrets, state: OwnershipState) ->
     KvStore(consul).put(keys.OWNERSHIP, Ownership(cluster=cluster_fingerprint(secrets), state=state), index=0)
 
 
-def read_ownership(servers: Sequence[Remote]) -> Ownership:
+def read_ownership(store: KvStore) -> Ownership:
     """Return the record. Raises HostError if no server responds."""
-    return KvStore(servers).view(keys.OWNERSHIP).ownership()
+    return store.view(keys.OWNERSHIP).ownership()
 
 
-def require_owner(servers: Sequence[Remote]) -> None:
+def require_owner(store: KvStore) -> None:
     """Raise RefusedError unless the cluster may write to its repositories. The hosts also enforce this."""
-    if not (ownership := read_ownership(servers)).is_owner:
+    if not (ownership := read_ownership(store)).is_owner:
         raise RefusedError(
             Refusal.NOT_OWNER,
             f"the repositories are read-only: {ownership.describe()}",
@@ -41,6 +39,6 @@ def require_owner(servers: Sequence[Remote]) -> None:
         )
 
 
-def write_ownership(servers: Sequence[Remote], ownership: Ownership) -> None:
+def write_ownership(store: KvStore, ownership: Ownership) -> None:
     """Replace the record. The caller holds the cluster lock. Raises HostError if no server accepts it."""
-    KvStore(servers).put(keys.OWNERSHIP, ownership)
+    store.put(keys.OWNERSHIP, ownership)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
@@ -10,16 +9,15 @@ from nexus_agents.protocol.backups import BackupPolicies
 
 from ...config.model.backups import with_repositories
 from ...config.model.cluster import Cluster
-from ..ssh.remote import Remote
 from .kv import KvStore
 
 
-def read_backup_policies(servers: Sequence[Remote]) -> BackupPolicies | None:
+def read_backup_policies(store: KvStore) -> BackupPolicies | None:
     """Return the published policies, or None if they are missing or corrupt. Raises HostError if no server responds."""
-    return KvStore(servers).read(keys.BACKUP_POLICIES)
+    return store.read(keys.BACKUP_POLICIES)
 
 
-def publish_repositories(servers: Sequence[Remote], cluster: Cluster, now: float) -> None:
+def publish_repositories(store: KvStore, cluster: Cluster, now: float) -> None:
     """Publish the repositories of hosts.yml, or delete all policies and reports if it has none. `now` is in Unix seconds.
 
     The caller holds the cluster lock.
@@ -27,17 +25,15 @@ def publish_repositories(servers: Sequence[Remote], cluster: Cluster, now: float
     Raises:
         HostError: No server accepted the change.
     """
-    store = KvStore(servers)
-    if policies := with_repositories(cluster, read_backup_policies(servers), now):
+    if policies := with_repositories(cluster, read_backup_policies(store), now):
         store.put(keys.BACKUP_POLICIES, policies)
     else:
         store.delete_prefix(keys.REPOSITORY_LEDGERS)
         store.delete_prefix(keys.BACKUPS)
 
 
-def restart_schedules(servers: Sequence[Remote], now: float) -> None:
+def restart_schedules(store: KvStore, now: float) -> None:
     """Count overdue backups, and the delay before a retry, from `now` in Unix seconds. Raises HostError."""
-    store = KvStore(servers)
     values = store.view(keys.BACKUP_POLICIES)
     if (policies := values.get(keys.BACKUP_POLICIES)) and not policies.rejected:
         volumes = {name: replace(policy, since=now) for name, policy in policies.volumes.items()}

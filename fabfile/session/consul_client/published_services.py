@@ -15,7 +15,6 @@ from nexus_agents.protocol.view import KvView
 from ...common.errors import HostError
 from ...config.model.application import deployed_services
 from ...config.model.service import Published, Services
-from ..ssh.remote import Remote
 from .kv import KvStore
 
 # The KV prefixes that `parse_published` needs.
@@ -29,28 +28,24 @@ PUBLISHED_PREFIXES = (
 )
 
 
-def read_published_services(servers: Iterable[Remote], stale: bool = False) -> Published | None:
-    """Read the published state in one transaction. Returns None if no server responds or the list of specs is corrupt.
-
-    Args:
-        stale: Accept a response from a server without a Raft leader.
-    """
+def read_published_services(store: KvStore) -> Published | None:
+    """Read the published state in one transaction. Returns None if no server responds or the list of specs is corrupt."""
     try:
-        values = KvStore(servers, stale=stale).get_prefixes(PUBLISHED_PREFIXES)
+        values = store.get_prefixes(PUBLISHED_PREFIXES)
     except HostError:
         return None
     is_corrupt = keys.DESIRED_SERVICES in values and values.get(keys.DESIRED_SERVICES) is None
     return None if is_corrupt else parse_published(values)
 
 
-def fetch_published_services(servers: Iterable[Remote]) -> Published:
+def fetch_published_services(store: KvStore) -> Published:
     """Read the published state in one transaction. Raises HostError if no server responds."""
-    return parse_published(KvStore(servers).get_prefixes(PUBLISHED_PREFIXES))
+    return parse_published(store.get_prefixes(PUBLISHED_PREFIXES))
 
 
-def read_deployed_services(servers: Iterable[Remote]) -> Services:
+def read_deployed_services(store: KvStore) -> Services:
     """Return the services of all applications (see `deployed_services`), or none if they cannot be read."""
-    return deployed_services(read_published_services(servers) or Published())
+    return deployed_services(read_published_services(store) or Published())
 
 
 def parse_published(values: KvView) -> Published:
@@ -85,20 +80,20 @@ def _app_in(spec: object) -> str:
     return app if isinstance(spec, dict) and isinstance(app := spec.get("app"), str) else DEFAULT_APP
 
 
-def read_published_hosts(servers: Iterable[Remote]) -> DesiredHosts | None:
+def read_published_hosts(store: KvStore) -> DesiredHosts | None:
     """Return the list of hosts, or None if it is missing or corrupt. Raises HostError if no server responds."""
-    return KvStore(servers).read(keys.DESIRED_HOSTS)
+    return store.read(keys.DESIRED_HOSTS)
 
 
-def publish_hosts(servers: Iterable[Remote], hosts: DesiredHosts) -> None:
+def publish_hosts(store: KvStore, hosts: DesiredHosts) -> None:
     """Replace the list of hosts. Raises HostError if no server accepts it."""
-    KvStore(servers).put(keys.DESIRED_HOSTS, hosts)
+    store.put(keys.DESIRED_HOSTS, hosts)
 
 
-def read_key_trees(servers: Iterable[Remote], prefixes: Iterable[str]) -> KvView | None:
+def read_key_trees(store: KvStore, prefixes: Iterable[str]) -> KvView | None:
     """Read the values below the prefixes in one transaction. Returns None if no server responds."""
     try:
-        return KvStore(servers).get_prefixes(prefixes)
+        return store.get_prefixes(prefixes)
     except HostError:
         return None
 

@@ -18,7 +18,6 @@ from nexus_agents.protocol.service_files import LOGIN_SUFFIX, file_digest, store
 from nexus_agents.protocol.stored_files import NONCE_BYTES, chunk_prefix, decrypt_file
 
 from ...config.model.secrets import Secrets
-from ..ssh.remote import Remote
 from ..workspace.vault.credentials import service_files_key
 from .kv import Delete, KvStore, Put
 
@@ -27,9 +26,9 @@ _CHUNK_CHARACTERS = 320 << 10
 _MAX_OPERATIONS = 64  # per transaction
 
 
-def store_files(servers: Iterable[Remote], contents: Mapping[str, bytes], secrets: Secrets) -> None:
+def store_files(store: KvStore, contents: Mapping[str, bytes], secrets: Secrets) -> None:
     """Store files, given by their path on a host. Safe to re-run if interrupted. Raises HostError."""
-    store, batch, size = KvStore(servers), list[Put](), 0
+    batch, size = list[Put](), 0
     for path, content in contents.items():
         text = base64.b64encode(_encrypt(content, secrets)).decode()
         starts = range(0, len(text), _CHUNK_CHARACTERS)
@@ -46,18 +45,18 @@ def store_files(servers: Iterable[Remote], contents: Mapping[str, bytes], secret
         store.transact(batch)
 
 
-def read_files(servers: Iterable[Remote], paths: Collection[str], secrets: Secrets) -> dict[str, bytes]:
+def read_files(store: KvStore, paths: Collection[str], secrets: Secrets) -> dict[str, bytes]:
     """Return the contents by path, without those that are missing or cannot be decrypted. Raises HostError."""
-    store, contents = KvStore(servers), dict[str, bytes | None]()
+    contents = dict[str, bytes | None]()
     for batch in batched(paths, _MAX_OPERATIONS, strict=False):
         chunks = store.get_prefixes(map(chunk_prefix, batch))
         contents |= {path: decrypt_file(path, chunks, service_files_key(secrets)) for path in batch}
     return {path: content for path, content in contents.items() if content is not None}
 
 
-def delete_other_files(servers: Iterable[Remote], app: str | None, needed: Iterable[str]) -> None:
+def delete_other_files(store: KvStore, app: str | None, needed: Iterable[str]) -> None:
     """Delete the files of an application, or of all, except those at the `needed` paths. Raises HostError."""
-    store, prefixes = KvStore(servers), set(map(chunk_prefix, needed))
+    prefixes = set(map(chunk_prefix, needed))
     stored = store.list_keys(keys.SERVICE_FILES + (f"{app}/" if app else ""))
     unneeded = []
     for key in stored:

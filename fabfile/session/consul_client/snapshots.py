@@ -152,14 +152,14 @@ def local_snapshot_path(state: Path, name: str) -> Path:
     return state / SNAPSHOT_DIRECTORY / (name + ENCRYPTED_SUFFIX)
 
 
-def take_snapshot(servers: Sequence[Remote]) -> bytes:
+def take_snapshot(managers: Sequence[Remote]) -> bytes:
     """Take a snapshot of the Raft leader's state through the first server that sends all of it.
 
     Raises:
         HostError: Every server failed. This is the last server's error.
     """
     last_error: HostError | None = None
-    for server in servers:
+    for server in managers:
         try:
             archive = _request(server, "GET", b"")
         except HostError as error:
@@ -211,9 +211,9 @@ def _request(server: Remote, method: str, body: bytes) -> bytes:
     return response.body
 
 
-def has_desired_state(servers: Sequence[Remote]) -> bool:
+def has_desired_state(store: KvStore) -> bool:
     """Return whether Consul has desired state or user keys, unlike on new managers. Raises HostError."""
-    return any(map(is_desired_state_key, KvStore(servers).list_keys("")))
+    return any(map(is_desired_state_key, store.list_keys("")))
 
 
 def store_snapshot(managers: Sequence[Remote], secrets: Secrets, reason: str, archive: bytes) -> tuple[str, list[HostError]]:
@@ -245,8 +245,8 @@ def take_safety_snapshot(fleet: Fleet, reason: str) -> str:
         raise RefusedError(
             Refusal.SECRETS_MISSING, "this cluster's secrets were not found on this machine", "inv secrets.import FILE"
         )
-    servers = fleet.select(fleet.cluster.hosts_with_role("manager"))
-    return store_snapshot(servers, secrets, reason, take_snapshot(servers))[0]
+    managers = fleet.select(fleet.cluster.hosts_with_role("manager"))
+    return store_snapshot(managers, secrets, reason, take_snapshot(managers))[0]
 
 
 def _script_argv(verb: str, *args: str) -> list[str]:

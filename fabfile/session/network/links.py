@@ -12,10 +12,11 @@ from nexus_agents.protocol.timing import LAN
 from ...common.errors import HostError, MultipleErrors, parsing_host_data
 from ...common.formatting import join_truncated, sanitize_line
 from ...config.model.network import MESH_DEVICE, MESH_PORT
+from ..context import Session
 from ..facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
 from ..facts.model import Facts
 from ..facts.paths import MESH_UNIT
-from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.fleet import for_each_host
 from ..ssh.host_call import call
 from ..ssh.remote import Remote
 
@@ -41,7 +42,7 @@ class Link:
 
 
 def measure_links(
-    fleet: Fleet,
+    session: Session,
     targets: Mapping[str, Collection[str]],
     addresses: Mapping[str, str],
     timeout: float,
@@ -66,15 +67,15 @@ def measure_links(
                 for name, test in zip(names, tests, strict=True)
             ]
 
-    results, errors = for_each_host([fleet[name] for name, peers in targets.items() if peers], measure)
+    results, errors = for_each_host([session[name] for name, peers in targets.items() if peers], measure)
     return [link for links in results.values() for link in links], errors
 
 
 def require_links(
-    fleet: Fleet, targets: Mapping[str, Collection[str]], addresses: Mapping[str, str], facts: Mapping[str, Facts]
+    session: Session, targets: Mapping[str, Collection[str]], addresses: Mapping[str, str], facts: Mapping[str, Facts]
 ) -> list[Link]:
     """Wait for a handshake and a full-size packet on each link. Raises MultipleErrors with the pairs that fail."""
-    links, errors = measure_links(fleet, targets, addresses, HANDSHAKE_TIMEOUT)
+    links, errors = measure_links(session, targets, addresses, HANDSHAKE_TIMEOUT)
     if errors := [*errors, *explain_failures(links, facts)]:
         raise MultipleErrors(errors)
     return links

@@ -7,13 +7,14 @@ from collections.abc import Mapping, Sequence
 from ...common.errors import InputError
 from ...common.formatting import sanitize_line
 from ...common.scripts import load_shell_script
-from ..ssh.fleet import Fleet, for_each_host
+from ..context import Session
+from ..ssh.fleet import for_each_host
 from ..ssh.remote import Remote
 
 APT_TIMEOUT = 900.0  # seconds without output: a slow link, or waiting for apt's lock
 
 
-def require_available(fleet: Fleet, packages: Mapping[str, Sequence[str]]) -> None:
+def require_available(session: Session, packages: Mapping[str, Sequence[str]]) -> None:
     """Raise InputError if a host cannot download its missing packages. Changes only apt's package lists.
 
     Args:
@@ -27,7 +28,7 @@ def require_available(fleet: Fleet, packages: Mapping[str, Sequence[str]]) -> No
         reason = sanitize_line(result.stderr.strip().rpartition("\n")[2])
         return f"{remote.host.name}: needs {' '.join(names)}, but cannot download them: {reason}" if result.code else ""
 
-    results, errors = for_each_host([fleet[name] for name in packages], find_problem)
+    results, errors = for_each_host([session[name] for name in packages], find_problem)
     if problems := [*filter(None, results.values()), *(error.message for error in errors)]:
         raise InputError(problems, "give the host a package mirror, or install the packages manually; nothing was changed")
 

@@ -30,7 +30,7 @@ def prepare_backup(context: VolumeContext, name: str, *, destination: str, live:
         RefusedError: The volume has no deployed policy, or this cluster does not own the repositories.
         InputError: The destination is unknown.
     """
-    keyring, policy = load_keyring(context.fleet.cluster), fetch_policy(context.servers, name)
+    keyring, policy = load_keyring(context.session.cluster), fetch_policy(context.session.store, name)
     known = [other for other in policy.destinations if other in keyring.destinations] if policy else []
     if policy is None or not known:
         raise RefusedError(
@@ -38,7 +38,7 @@ def prepare_backup(context: VolumeContext, name: str, *, destination: str, live:
             f"{name} has no deployed `backup` setting, so it has no repository",
             f"add one to the volume in services.yml and deploy, or back up to a file: inv volume.backup {name} FILE",
         )
-    require_owner(context.servers)
+    require_owner(context.session.store)
     destinations = select_destinations(known, destination, "--to")
     return BackupRequest(
         policy=replace(policy, destinations=destinations, live=live or policy.live, dump=() if files else policy.dump),
@@ -53,18 +53,20 @@ def back_up_to_repositories(
 
     A failure in a destination is not raised. The caller must check the `failure` of each result.
     """
-    return run_on_host(context.fleet[placement.host], calls.BACK_UP, placement.name, request, context.report).results
+    return run_on_host(
+        context.session[placement.host], calls.BACK_UP, placement.name, request, context.session.report
+    ).results
 
 
 def back_up_to_file(
     context: VolumeContext, placement: Placement, request: ExportRequest, write: Callable[[bytes], object]
 ) -> tuple[int, ExportResult]:
     """Write a gzipped dump or tar archive with a checksum trailer. Return its uncompressed size and the host's result."""
-    progress = TransferProgress(0 if request.dump else context.survey.size(placement), context.report)
+    progress = TransferProgress(0 if request.dump else context.survey.size(placement), context.session.report)
     if not request.dump:
         for finding in fetch_layout(context, placement.name, placement.host):
             if finding.feature is LayoutFeature.MOUNT:
-                context.report(
+                context.session.report(
                     f"warning: the backup includes the mount {finding.path}; a restore writes its files into the volume"
                 )
     kind = SnapshotKind.DUMP if request.dump else SnapshotKind.FILES
@@ -80,14 +82,14 @@ def back_up_to_file(
 
     result = BackupWriter(write, progress).write(kind, read)
     if result.changed:
-        context.report("files changed during the backup, so a database may not start from it; try without --live")
+        context.session.report("files changed during the backup, so a database may not start from it; try without --live")
     return progress.done, result
 
 
 def _export(
     context: VolumeContext, placement: Placement, request: ExportRequest, on_chunk: Callable[[bytes], None]
 ) -> ExportResult:
-    remote, name = context.fleet[placement.host], placement.name
+    remote, name = context.session[placement.host], placement.name
     try:
         return export_volume(remote, calls.EXPORT_VOLUME, name, request, on_chunk)
     except MissingAgentsError as error:

@@ -84,7 +84,8 @@ def backup(
         _reject_with_file({"--to": to, "--json": json and file == STDIO}, file)
         check_backup_target(file)
     cluster, name = load_volume(inventory_, name, env)
-    with open_context(cluster, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
+    only_reads = live and bool(file)
+    with open_context(cluster, f"volume.backup {name}", name, read_only=only_reads, changes=not only_reads) as context:
         if files:
             refuse_replicated(context.survey, name, "be backed up as files", "omit --files to save a dump")
         if file:
@@ -118,7 +119,7 @@ def _stop_note(seconds: float) -> str:
 
 
 def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool, files: bool, yes: bool) -> dict[str, Any]:
-    if not context.servers:
+    if not context.session.managers:
         copy = find_only_copy(context.survey, name)
         print_message(
             f"warning: no manager can confirm the placement of {name} or that it is complete: "
@@ -133,8 +134,8 @@ def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool
     with _confirmed_stop(context, placement, not (service or live), yes):
         with open_backup_for_writing(file) as write:
             size, result = back_up_to_file(context, placement, request, write)
-        record_backup(context.fleet.cluster.state, name)
-        push_history(context.fleet.cluster)
+        record_backup(context.session.cluster.state, name)
+        push_history(context.session.cluster)
         note = f" by the backup command of {owner}" if service else _stop_note(result.stopped_for)
         print_message(f"{name}: {format_bytes(size)} saved{note}")
     return {"file": file, "size": size, "downtime": result.stopped_for}
@@ -179,7 +180,7 @@ def backups(
     """List a volume's backups, newest last, and the times that a database can return to. Also for a removed volume."""
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.backups {name}", name, read_only=True) as context:
-        listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_, archives=True)
+        listing = list_backups(context, load_keyring(context.session.cluster), name, from_, archives=True)
     shown, periods = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:], list_periods(listing.archives)
     if json:
         records = {"backups": [entry.json() for entry in listing.backups], "ranges": [p.json(listing) for p in periods]}
@@ -234,7 +235,7 @@ def restore(
         size, kind = verify_backup(file)
     cluster, name = load_volume(inventory_, name, env)
     with open_context(
-        cluster, shlex.join(("volume.restore", name, *filter(None, [file]), *options.arguments)), name
+        cluster, shlex.join(("volume.restore", name, *filter(None, [file]), *options.arguments)), name, changes=True
     ) as context:
         if file:
             with open_backup_for_reading(file) as content:
@@ -281,12 +282,12 @@ def apply_restore(context: VolumeContext, prepared: Restore, content: Iterable[b
     missing = missing_companions(survey, name, prepared.host)
     for other in missing:
         print_message(f"its services also need {other}: inv volume.restore {other} --host {prepared.host}")
-    if (apps := survey.applications_with_uploads(name)) and not read_ownership(context.servers).is_owner:
+    if (apps := survey.applications_with_uploads(name)) and not read_ownership(context.session.store).is_owner:
         print_message(f"next: deploy {', '.join(apps)} if you have not yet, because backups contain no images or sources")
     elif not missing:
         wait_for_services(context, name, stopped_at)
     finish_restore(context, name)
-    if plan and plan.has_newer and not fetch_policy(context.servers, name):  # otherwise a backup is due now
+    if plan and plan.has_newer and not fetch_policy(context.session.store, name):  # otherwise a backup is due now
         print_message(f"hint: run inv volume.backup {name}, because the newest backup still has the data that you replaced")
     return {"name": name, "host": prepared.host, "backup": plan and plan.source.json(), "waiting_for": missing}
 
@@ -320,7 +321,7 @@ def check(
     if repair and accept:
         raise InputError(["--repair cannot be combined with --accept"], "repair first, then accept what remains")
     cluster, name = (load_inventory(inventory_), name) if name == CONSUL else load_volume(inventory_, name, env)
-    with open_context(cluster, f"volume.check {name}", "" if name == CONSUL else name) as context:
+    with open_context(cluster, f"volume.check {name}", "" if name == CONSUL else name, changes=True) as context:
         repositories, destinations = integrity.maintained_repositories(context, name, from_)
         reviews, errors = [], {}
         for repository in repositories:
@@ -404,7 +405,7 @@ def rename(
     cluster, old = load_volume(inventory_, old, env)
     new = resolve_volume(cluster, new, env)
     check_names(old, new)  # the application's prefix can make them equal, or too long
-    with open_context(cluster, f"volume.rename {old} {new}") as context:
+    with open_context(cluster, f"volume.rename {old} {new}", changes=True) as context:
         if (plan := prepare_rename(context, old, new)) is None:
             print_message(f"nothing to rename: {old} does not exist, and {new} is on {context.survey.placements[new].host}")
             return

@@ -45,16 +45,16 @@ def plan_download(context: VolumeContext, name: str, target: Target, destination
         InputError: The destination is unknown.
     """
     archives = target != Newest() and not isinstance(target, BackupId)
-    listing = list_backups(context, load_keyring(context.fleet.cluster), name, destination, archives=archives, upload=True)
+    listing = list_backups(context, load_keyring(context.session.cluster), name, destination, archives=archives, upload=True)
     selection = select_source(name, listing, target)
     # A download replaces nothing, so it continues where a restore would refuse.
     for warning in (*selection.warnings, *selection.doubts):
-        context.report(f"warning: {warning}")
+        context.session.report(f"warning: {warning}")
     if selection.doubts:
-        context.report(f"hint: --at ID selects another; inv volume.backups {name} lists all")
-    context.report(f"{name}: {selection.source.describe(listing.now)}")
+        context.session.report(f"hint: --at ID selects another; inv volume.backups {name} lists all")
+    context.session.report(f"{name}: {selection.source.describe(listing.now)}")
     if selection.source.snapshot.is_incomplete:
-        context.report("warning: this backup is incomplete: since a repair, some files are missing or lack parts")
+        context.session.report("warning: this backup is incomplete: since a repair, some files are missing or lack parts")
     return selection
 
 
@@ -65,14 +65,14 @@ def download_backup(context: VolumeContext, name: str, source: Source, file: str
         RefusedError: The file exists, or no worker can recover a database.
         HostError: The source cannot be read. No file was created.
     """
-    keyring = load_keyring(context.fleet.cluster)
+    keyring = load_keyring(context.session.cluster)
     try:
         with open_backup_for_writing(file) as write:
             if isinstance(source, RecoveryPoint):
                 _write_point(context, name, stored_backup(keyring, name, source), write)
             else:
                 stored = stored_backup(keyring, name, source, admin=True)
-                BackupWriter(write, TransferProgress(source.snapshot.size, context.report)).write(
+                BackupWriter(write, TransferProgress(source.snapshot.size, context.session.report)).write(
                     source.snapshot.kind or SnapshotKind.FILES,
                     lambda on_chunk: export_volume(choose_reader(context), calls.DOWNLOAD_BACKUP, name, stored, on_chunk),
                 )
@@ -88,14 +88,14 @@ def _write_point(context: VolumeContext, name: str, source: StoredBackup, write:
     This needs a worker, because only a running PostgreSQL server can turn a recovery point into a dump.
     """
     try:
-        host, request = plan_copy(context, fetch_services_health(context.servers).workload, name, source)
+        host, request = plan_copy(context, fetch_services_health(context.session).workload, name, source)
     except RefusedError as error:
         error.hint = f"a time needs a worker that can run the database; a dump's ID does not: inv volume.backups {name}"
         raise
-    context.report(f"{host}: recovering an isolated copy, and dumping it")
-    BackupWriter(write, TransferProgress(0, context.report)).write(
+    context.session.report(f"{host}: recovering an isolated copy, and dumping it")
+    BackupWriter(write, TransferProgress(0, context.session.report)).write(
         SnapshotKind.DUMP,
-        lambda on_chunk: export_volume(context.fleet[host], calls.DUMP_RECOVERY_POINT, name, request, on_chunk),
+        lambda on_chunk: export_volume(context.session[host], calls.DUMP_RECOVERY_POINT, name, request, on_chunk),
     )
 
 

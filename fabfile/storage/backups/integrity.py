@@ -99,8 +99,8 @@ def maintained_repositories(context: VolumeContext, name: str, only: str) -> tup
         RefusedError: There are no scheduled backups, or this cluster does not own the repositories.
         InputError: The destination `only` is unknown.
     """
-    require_owner(context.servers)  # otherwise the primary ignores requests
-    policies = context.kv_store.read(keys.BACKUP_POLICIES)
+    require_owner(context.session.store)  # otherwise the primary ignores requests
+    policies = context.session.store.read(keys.BACKUP_POLICIES)
     policy = policies.volumes.get(name) if policies and name != CONSUL else policies
     if policy is None:
         raise RefusedError(Refusal.NOT_CONFIGURED, f"{name} has no scheduled backups", "inv volume.list")
@@ -115,12 +115,12 @@ def _label(name: str) -> str:
 def fetch_status(context: VolumeContext, name: str, destination: str) -> RepositoryStatus:
     """Return the status that the primary has recorded for a repository, or an empty status."""
     key = keys.REPOSITORY_STATUS.of(name, destination)
-    return context.kv_store.read(key) or RepositoryStatus()
+    return context.session.store.read(key) or RepositoryStatus()
 
 
 def fetch_drills(context: VolumeContext, name: str) -> DrillRecord:
     """Return the record of a volume's restore drills, which can be empty."""
-    return context.kv_store.read(keys.DRILL_RECORDS.of(name)) or DrillRecord()
+    return context.session.store.read(keys.DRILL_RECORDS.of(name)) or DrillRecord()
 
 
 def request(
@@ -134,14 +134,14 @@ def request(
     """
     key, step = keys.REPOSITORY_REQUESTS.of(name, destination), _STEPS[action]
     sent = RepositoryRequest(id=secrets.token_hex(8), action=action, findings=tuple(findings))
-    context.report(f"{_label(name)} in {destination}: {step}")
-    context.kv_store.put(key, sent)
+    context.session.report(f"{_label(name)} in {destination}: {step}")
+    context.session.store.put(key, sent)
     checked_at, deadline = None, 0.0
     try:
         while (status := fetch_status(context, name, destination)).last_request_id != sent.id:
             if status.checked_at != checked_at:
                 checked_at, deadline = status.checked_at, time.monotonic() + _IDLE_TIMEOUT
-            if context.kv_store.read(key) != sent:
+            if context.session.store.read(key) != sent:
                 raise RefusedError(
                     Refusal.CONCURRENT_CHANGE, "another command has replaced the request", "run this one again"
                 )
@@ -150,8 +150,8 @@ def request(
                 raise RefusedError(Refusal.TIMED_OUT, "the primary's backup manager does not respond", hint)
             time.sleep(_POLL_INTERVAL)
     finally:
-        if context.kv_store.read(key) == sent:
-            context.kv_store.delete(key)
+        if context.session.store.read(key) == sent:
+            context.session.store.delete(key)
     if status.request_failure:
         raise RequestError(
             f"{_label(name)} in {destination}: {step} failed: {describe_failure(status.request_failure)}", BACKUP_RUNBOOK
@@ -178,7 +178,7 @@ def _repair(context: VolumeContext, name: str, destination: str, *, yes: bool) -
         if failure := back_up_to_repositories(context, placement, backup)[destination].failure:
             raise HostRunError(placement.host, failure)
     if lost := request(context, name, destination, RepositoryAction.REPAIR_SNAPSHOTS).incomplete:
-        context.report(f"warning: {_label(name)} in {destination}: backups that remain incomplete: {lost}")
+        context.session.report(f"warning: {_label(name)} in {destination}: backups that remain incomplete: {lost}")
     request(context, name, destination, RepositoryAction.CHECK)
 
 
@@ -192,17 +192,17 @@ def accept(context: VolumeContext, review: Review, *, yes: bool) -> None:
         replace(r, findings=tuple(f for f in r.findings if f.kind is not FindingKind.DAMAGED)) for r in review.repositories
     )
     if repositories != review.repositories:
-        context.report("damage cannot be accepted, because new backups reuse the damaged data; use --repair")
+        context.session.report("damage cannot be accepted, because new backups reuse the damaged data; use --repair")
     if not (lines := replace(review, repositories=repositories).lines):
         return
     for line in lines:
-        context.report(line)
+        context.session.report(line)
     confirm(f"Accept this for {_label(name)}? Expired backups from before will be permanently deleted.", yes)
     for repository in repositories:
         if repository.findings:
             request(context, name, repository.destination, RepositoryAction.ACCEPT, repository.findings)
     if review.failed_drills and fetch_drills(context, name) == review.drills:
-        context.kv_store.put(keys.DRILL_RECORDS.of(name), review.drills.without_failures(review.failed_drills))
+        context.session.store.put(keys.DRILL_RECORDS.of(name), review.drills.without_failures(review.failed_drills))
 
 
 def report_restore(context: VolumeContext, name: str) -> None:
@@ -210,7 +210,7 @@ def report_restore(context: VolumeContext, name: str) -> None:
 
     The primary closes the finding when a later backup shows that the data is back.
     """
-    for destination in context.fleet.cluster.backups:
+    for destination in context.session.cluster.backups:
         if shrunk := fetch_status(context, name, destination).finding(FindingKind.SHRUNK):
             message = RepositoryRequest(id=secrets.token_hex(8), action=RepositoryAction.RESTORED, findings=(shrunk,))
-            context.kv_store.put(keys.REPOSITORY_REQUESTS.of(name, destination), message)
+            context.session.store.put(keys.REPOSITORY_REQUESTS.of(name, destination), message)

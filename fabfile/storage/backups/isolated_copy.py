@@ -76,7 +76,7 @@ def plan_copy(
         RefusedError: The volume has no deployed backup policy or service, or no worker is suitable.
     """
     holder = require_placement(context.survey, volume).host
-    policy, spec = require_scheduled(volume, fetch_policy(context.servers, volume), workload)
+    policy, spec = require_scheduled(volume, fetch_policy(context.session.store, volume), workload)
     members = context.survey.members(volume)  # they differ only in their names and hosts
     host = choose_worker(workload, context.survey, next(iter(members.values()), spec), holder, host)
     return host, DrillRequest(source=source, spec=members.get(host, spec), load=policy.load, own_host=host == holder)

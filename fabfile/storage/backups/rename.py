@@ -32,11 +32,11 @@ class BackupCopies:
 
 def prepare_copies(context: VolumeContext, rename: Rename) -> BackupCopies:
     """Find the backups that remain to be copied. Changes nothing. Raises RefusedError if they cannot be copied."""
-    if rename.stage is not RenameStage.NOT_STARTED or not context.fleet.cluster.backups:
+    if rename.stage is not RenameStage.NOT_STARTED or not context.session.cluster.backups:
         return BackupCopies()
-    keyring, old, new = load_keyring(context.fleet.cluster), rename.source.name, rename.new
+    keyring, old, new = load_keyring(context.session.cluster), rename.source.name, rename.new
     own, existing = (list_backups(context, keyring, name, archives=True) for name in (old, new))
-    if own.backups and not (ownership := read_ownership(context.servers)).is_owner:
+    if own.backups and not (ownership := read_ownership(context.session.store)).is_owner:
         problem = f"cannot copy the backups of {old}, because the repositories are read-only: {ownership.describe()}"
         raise RefusedError(Refusal.NOT_OWNER, problem, "if these hosts are to replace production: inv takeover")
     return BackupCopies(plan_backup_copies(new, own, existing), tuple(own.archives))
@@ -71,11 +71,11 @@ def copy_backups(context: VolumeContext, rename: Rename, copies: BackupCopies) -
     names: tuple[str, ...] = rename.source.name, rename.new
     pairs = [(to, names) for to in copies.destinations] + [(to, tuple(map(archive_name, names))) for to in copies.archives]
     for destination, pair in pairs:
-        keyring = load_keyring(context.fleet.cluster)
+        keyring = load_keyring(context.session.cluster)
         source, target = (keyring.credentials(destination, name, admin=True) for name in pair)
         request = CopyRequest(source=source, target=target)
         try:
-            run_on_host(choose_reader(context), calls.COPY_BACKUPS, rename.new, request, context.report)
+            run_on_host(choose_reader(context), calls.COPY_BACKUPS, rename.new, request, context.session.report)
         except HostError as error:
             error.hint = f"{rename.source.name} is unchanged; {error.hint}"
             raise

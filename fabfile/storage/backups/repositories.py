@@ -73,16 +73,16 @@ def load_secrets(cluster: Cluster) -> Secrets:
 
 def choose_reader(context: VolumeContext) -> Remote:
     """Return a manager to run restic on, even if Consul has no quorum. Raises RefusedError if no manager is reachable."""
-    managers = context.fleet.select(context.fleet.cluster.hosts_with_role("manager"))
-    if not (reachable := context.servers or [remote for remote in managers if not remote.is_disconnected]):
+    managers = context.session.via_all().managers
+    if not (reachable := context.session.managers or [remote for remote in managers if not remote.is_disconnected]):
         hint = "open the repository with restic instead: docs/guides/restore-volume.md#open-it-with-restic"
         raise RefusedError(Refusal.HOST_UNREACHABLE, "no manager is reachable to read the repositories", hint)
     return min(reachable, key=lambda remote: remote.host.name in context.survey.dead)
 
 
-def fetch_policy(servers: Sequence[Remote], name: str) -> BackupPolicy | None:
+def fetch_policy(store: KvStore, name: str) -> BackupPolicy | None:
     """Return the volume's deployed backup policy, if it has one."""
-    policies = KvStore(servers).read(keys.BACKUP_POLICIES)
+    policies = store.read(keys.BACKUP_POLICIES)
     return policies.volumes.get(name) if policies else None
 
 
@@ -113,7 +113,7 @@ def list_backups(
         InputError: The destination is unknown.
         RefusedError: No manager is reachable.
     """
-    survey, configured, manager = context.survey, context.fleet.cluster.backups, choose_reader(context)
+    survey, configured, manager = context.survey, context.session.cluster.backups, choose_reader(context)
     hosts = {to: configured[to].host for to in select_destinations(list(configured), only, "--from")}
     # Skip repository hosts that are down, instead of waiting for restic's timeout.
     down = [
@@ -130,7 +130,7 @@ def list_backups(
         return listing
     live = live_destinations(context, name)
     if upload and (due := [to for to in live if to in reachable.destinations]):
-        upload_wal(context.fleet[survey.placements[name].host], name, due, context.report)
+        upload_wal(context.session[survey.placements[name].host], name, due, context.session.report)
     found, errors = read_archives(manager, reachable, name)
     if listing.policy:
         is_continuous = bool(listing.policy.continuous)
@@ -157,17 +157,17 @@ def _read_clock(manager: Remote) -> float:
 
 def _fetch_records(context: VolumeContext, name: str) -> BackupListing | None:
     """Return a listing with only what Consul knows about the volume's backups, or None if Consul is unavailable."""
-    if not context.servers:
+    if not context.session.managers:
         return None
     try:
-        values = context.kv_store.get_prefixes((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES.of(name)))
+        values = context.session.store.get_prefixes((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES.of(name)))
     except HostError:
         return None
     names = name, archive_name(name)
     policies = values.get(keys.BACKUP_POLICIES)
     health = evaluate_backups(values, time.time())
     repositories = health.volumes[name].repositories if health and name in health.volumes else ()
-    pairs = ((each, destination) for each in names for destination in context.fleet.cluster.backups)
+    pairs = ((each, destination) for each in names for destination in context.session.cluster.backups)
     statuses = {pair: values.get(keys.REPOSITORY_STATUS.of(*pair)) for pair in pairs}
     return BackupListing(
         policy=policies.volumes.get(name) if policies else None,
@@ -204,10 +204,10 @@ def read_archives(manager: Remote, keyring: Keyring, name: str) -> tuple[Archive
 def live_destinations(context: VolumeContext, name: str) -> tuple[str, ...]:
     """Return the destinations of the volume's archives if its database runs, and this cluster writes to them."""
     with suppress(HostError):  # the repositories can be read without a quorum
-        policy = fetch_policy(context.servers, name) if context.servers else None
-        if policy and policy.continuous and read_ownership(context.servers).is_owner:
+        policy = fetch_policy(context.session.store, name) if context.session.managers else None
+        if policy and policy.continuous and read_ownership(context.session.store).is_owner:
             users = {spec.name for spec in context.survey.specs if name in spec.pinned_volumes}
-            if any(service.passing for service in fetch_services_health(context.servers).services if service.name in users):
+            if any(service.passing for service in fetch_services_health(context.session).services if service.name in users):
                 return policy.destinations
     return ()
 

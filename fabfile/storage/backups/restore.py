@@ -73,12 +73,12 @@ class Restore:
 
 def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, host: str = "", size: int = 0) -> Restore:
     """Check that a backup of `size` bytes can be restored. Changes nothing. Raises RefusedError or InputError."""
-    survey, workload = context.survey, fetch_services_health(context.servers).workload
-    placement, host = plan_host(survey, context.fleet.cluster, workload, name, host=host, size=size)
+    survey, workload = context.survey, fetch_services_health(context.session).workload
+    placement, host = plan_host(survey, context.session.cluster, workload, name, host=host, size=size)
     request, warnings = StageRequest(copy_id="", kind=kind), [fence_warning(survey, placement)]
     warnings += absent_member_warnings(survey, name)
     if kind is not SnapshotKind.FILES:
-        spec, load = select_dump_loader(name, context.services, workload.specs, fetch_policy(context.servers, name))
+        spec, load = select_dump_loader(name, context.services, workload.specs, fetch_policy(context.session.store, name))
         load = load_command(context.services, spec.entry_name) if spec.engine else load
         request = replace(request, spec=survey.members(name).get(host, spec), load=load)
         if others := ", ".join(other for other in spec.pinned_volumes if other != name):
@@ -90,7 +90,7 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
             warnings.append(f"the database's owner keeps the password in the backup until you run {UPDATE_COMMAND}")
     warnings += select_volume(context, name).check_restore(host)
     if kind is SnapshotKind.FILES and placement.host != host and placement.host in survey.free:
-        check_matching_uids(survey, name, context.fleet[placement.host], context.fleet[host])
+        check_matching_uids(survey, name, context.session[placement.host], context.session[host])
     return Restore(placement=placement, host=host, request=request, warnings=tuple(filter(None, warnings)))
 
 
@@ -104,10 +104,12 @@ def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> 
         RefusedError: There is no such source, or the operator must choose one.
         InputError: The destination is unknown.
     """
-    keyring, resumed, target = load_keyring(context.fleet.cluster), None, options.target
+    keyring, resumed, target = load_keyring(context.session.cluster), None, options.target
     if pending := _fetch_resumable(context, name, options):
         other = "now" if options.at == "latest" else "latest"
-        context.report(f"{name}: resuming an interrupted restore; to select a backup again, use --at {other} or --at ID")
+        context.session.report(
+            f"{name}: resuming an interrupted restore; to select a backup again, use --at {other} or --at ID"
+        )
         source = source_from_message(pending.destination, pending.snapshot)
         if is_in_place(pending, context.survey, name):
             return RestorePlan(volume=name, options=options, source=source, now=time.time(), is_in_place=True)
@@ -124,21 +126,21 @@ def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> 
 
 
 def _fetch_resumable(context: VolumeContext, name: str, options: RestoreOptions) -> PendingRestore | None:
-    pending = context.kv_store.read(keys.PENDING_RESTORES.of(name))
+    pending = context.session.store.read(keys.PENDING_RESTORES.of(name))
     return pending if pending and can_resume(pending, options.typed, context.survey, name, time.time()) else None
 
 
 def _expected_machine(context: VolumeContext, name: str, host: str) -> str:
     """Return the architecture of the host that would restore the volume now, or an empty string if none could."""
     try:
-        workload = fetch_services_health(context.servers).workload
-        return _read_machine(context, plan_host(context.survey, context.fleet.cluster, workload, name, host=host)[1])
+        workload = fetch_services_health(context.session).workload
+        return _read_machine(context, plan_host(context.survey, context.session.cluster, workload, name, host=host)[1])
     except RefusedError:  # `prepare_plan` raises this error again, unless the command first deploys or replaces a host
         return ""
 
 
 def _read_machine(context: VolumeContext, host: str) -> str:
-    return context.fleet[host].run(["uname", "-m"], repeat=True).stdout.decode("utf-8", "replace").strip()
+    return context.session[host].run(["uname", "-m"], repeat=True).stdout.decode("utf-8", "replace").strip()
 
 
 def prepare_plan(context: VolumeContext, plan: RestorePlan) -> Restore:
@@ -163,7 +165,7 @@ def prepare_plan(context: VolumeContext, plan: RestorePlan) -> Restore:
     )
     shortages = free_space_errors(context.survey.free_space(name, restore.host), restore.host, snapshot.size)
     warnings = [f"{shortage}; the restore will fail unless the files are sparse" for shortage in shortages]
-    stored = replace(stored_backup(load_keyring(context.fleet.cluster), name, source), partial=plan.options.partial)
+    stored = replace(stored_backup(load_keyring(context.session.cluster), name, source), partial=plan.options.partial)
     return replace(
         restore,
         request=replace(restore.request, source=stored),
@@ -213,23 +215,23 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
         InputError: The file is incomplete or corrupt. Nothing was changed.
         HostError: A step failed. The volume has either all of its previous data or all of the backup.
     """
-    name, target = restore.placement.name, context.fleet[restore.host]
+    name, target = restore.placement.name, context.session[restore.host]
     volume = select_volume(context, name)
     with context.locked(name) as lock:
         holder, restore = lock.holder, replace(restore, placement=context.placements.refresh(restore.placement))
         # The lock was not held while the operator confirmed. Check for changes now, because staging can take hours.
         volume.require_unchanged(restore.placement)
         if restore.pending:
-            context.kv_store.put(keys.PENDING_RESTORES.of(name), restore.pending)
+            context.session.store.put(keys.PENDING_RESTORES.of(name), restore.pending)
         else:
-            context.kv_store.delete(keys.PENDING_RESTORES.of(name))
+            context.session.store.delete(keys.PENDING_RESTORES.of(name))
         if restore.host != restore.placement.host:
-            pull_missing_images(context.survey, name, target, context.report)
+            pull_missing_images(context.survey, name, target, context.session.report)
         with operations.staging_area(target, name):
             _stage(context, restore, holder.id, content)
             volume.stage(restore.host, holder.id)
             if live := live_destinations(context, name):  # so that another restore can undo this one
-                upload_wal(context.fleet[context.survey.placements[name].host], name, live, context.report)
+                upload_wal(context.session[context.survey.placements[name].host], name, live, context.session.report)
             stopped_at = context.placements.stopped_at([name])
             _commit(context, volume, restore, lock)
         _retire_old_copy(context, restore)
@@ -241,7 +243,7 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
 def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iterable[bytes]) -> None:
     name, request, file = restore.placement.name, replace(restore.request, copy_id=copy_id), BackupReader(content)
     try:
-        result = run_on_host(context.fleet[restore.host], calls.STAGE_RESTORE, name, request, context.report, file)
+        result = run_on_host(context.session[restore.host], calls.STAGE_RESTORE, name, request, context.session.report, file)
     except HostRunError as error:
         if request.source is None and error.failure.reason is FailureReason.DAMAGED:
             hint = "nothing was changed; a dump must be restored from a file, not from stdin"
@@ -262,7 +264,7 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
         problem = "the backup is incomplete or corrupt, or was not written by volume.backup"
         raise InputError([problem], "nothing was changed")
     for warning in result.warnings:
-        context.report(f"warning: {sanitize_line(warning)}")
+        context.session.report(f"warning: {sanitize_line(warning)}")
 
 
 def _commit(context: VolumeContext, volume: Volume, restore: Restore, lock: ApplicationLock) -> None:
@@ -270,9 +272,9 @@ def _commit(context: VolumeContext, volume: Volume, restore: Restore, lock: Appl
     is_lost = needs_fence(context.survey, placement)
     with context.holding(placement, lock, wait=not is_lost) as hold:
         if is_lost and context.survey.services(name):
-            fence_volume(context.servers, context.survey, hold, name, context.report)
+            fence_volume(context.session, context.survey, hold, name)
         if restore.host != placement.host:  # a target that was fenced earlier may still run the services on a stale copy
-            wait_until_unused(context.fleet[restore.host], name, context.users(name), context.report)
+            wait_until_unused(context.session[restore.host], name, context.users(name), context.session.report)
             hold.begin_switch()
         else:  # a rerun would replace what the services write after a failure
             hold.make_persistent(COMMITTING_RESTORE)
@@ -280,7 +282,7 @@ def _commit(context: VolumeContext, volume: Volume, restore: Restore, lock: Appl
         volume.commit(restore.host, lock.holder.id)
         if restore.pending:  # before the hold is lifted, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
-            context.kv_store.put(keys.PENDING_RESTORES.of(name), committed)
+            context.session.store.put(keys.PENDING_RESTORES.of(name), committed)
         hold.write(replace(hold.placements[name], restore_id=lock.holder.id).active_on(restore.host))
 
 
@@ -289,9 +291,11 @@ def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:
     if old_host == restore.host or old_host not in context.survey.free:
         return
     if needs_fence(context.survey, restore.placement):
-        stop_stale_copy(context.fleet[old_host], context.survey, name, operations.old_copy_suffix("moved"), context.report)
+        stop_stale_copy(
+            context.session[old_host], context.survey, name, operations.old_copy_suffix("moved"), context.session.report
+        )
     else:
-        operations.rename_old_copies(context, name, [context.fleet[old_host]])
+        operations.rename_old_copies(context, name, [context.session[old_host]])
 
 
 def allow_empty_start(context: VolumeContext, name: str) -> None:
@@ -304,4 +308,4 @@ def allow_empty_start(context: VolumeContext, name: str) -> None:
 
 def finish_restore(context: VolumeContext, name: str) -> None:
     """Delete the record of the pending restore, so that the next command starts a new restore instead of resuming."""
-    context.kv_store.delete(keys.PENDING_RESTORES.of(name))
+    context.session.store.delete(keys.PENDING_RESTORES.of(name))

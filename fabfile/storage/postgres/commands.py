@@ -18,15 +18,14 @@ from ...common.refusals import Refusal
 from ...config.model.postgres import SERVER, Database, find_databases
 from ...health.postgres.members import run_in_member
 from ...health.postgres.status import DatabaseHealth, MemberHealth, MemberState, replicated_databases
-from ...health.queries import fetch_services_health, find_service, manager_remotes, require_not_stopped, with_member_statuses
+from ...health.queries import fetch_services_health, find_service, require_not_stopped, with_member_statuses
 from ...health.services import ServicesHealth
 from ...session.console.attach import AttachedTerminal, run_attached
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory, trailing_command
 from ...session.console.names import project_app, resolve_service
 from ...session.console.output import confirm, print_json, print_message
-from ...session.consul_client.application_lock import application_lock
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ..backups.backup_file import as_backup, open_backup_for_reading
 from ..backups.commands import run_restore
 from ..backups.host_runs import HostRunError
@@ -47,13 +46,13 @@ def psql(c: Context, name: str = "", admin: bool = False, env: str = "", invento
     """Run psql on a database's leader, interactively or with SQL from stdin. Exits with psql's exit code."""
     cluster, terminal = load_inventory(inventory_), AttachedTerminal()
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        health = fetch_services_health(manager_remotes(fleet))
+    with Session(cluster) as session:
+        health = fetch_services_health(session)
         database = select_database(health, name, project_app(cluster, env))
         host, instance = find_server(health, database)
         program = [*SERVER, "admin" if admin else "psql", *trailing_command()]
         request = InstanceCommand(instance, *terminal.arguments, program)
-        run_attached(terminal, fleet[host], calls.EXEC_IN_INSTANCE, request, "inv status")
+        run_attached(terminal, session[host], calls.EXEC_IN_INSTANCE, request, "inv status")
 
 
 @command(help={**_NAME_HELP, "to": "member or host that must become the leader (default: the synchronous standby)"})
@@ -63,18 +62,17 @@ def switchover(
     """Make the synchronous standby the leader. No commit is lost, but writes pause and clients must reconnect."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        servers = manager_remotes(fleet)
-        spec = select_database(fetch_services_health(servers), name, project_app(cluster, env)).service
-        leader, target = plan_switchover(_fetch_database(fleet, spec.name), to)
+    with Session(cluster, changes=True) as session:
+        spec = select_database(fetch_services_health(session), name, project_app(cluster, env)).service
+        leader, target = plan_switchover(_fetch_database(session, spec.name), to)
         if target is leader:
             print_message(f"{leader.name} on {leader.host} is already the leader of {spec.name}")
             return
         confirm(f"Move the leader of {spec.name} from {leader.host} to {target.host}, and close its connections?", yes)
-        with application_lock(servers, spec.app, f"postgres.switchover {spec.name}", print_message):
-            leader, target = plan_switchover(_fetch_database(fleet, spec.name), target.name)  # time has passed
+        with session.application_lock(spec.app, f"postgres.switchover {spec.name}"):
+            leader, target = plan_switchover(_fetch_database(session, spec.name), target.name)  # time has passed
             if target is not leader:
-                _switch_leader(fleet, spec.name, leader, target)
+                _switch_leader(session, spec.name, leader, target)
     print_message(f"{target.name} on {target.host} is the leader of {spec.name}, and takes writes")
 
 
@@ -92,14 +90,14 @@ def import_(
     """Replace a database with a dump from another server. It loads beside the running one, whose data is retained."""
     dump, cluster = inspect_dump(file), load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
-    with Fleet(cluster) as fleet:
-        health = fetch_services_health(manager_remotes(fleet))
+    with Session(cluster) as session:
+        health = fetch_services_health(session)
         database = select_database(health, name, project_app(cluster, env))
         try:
-            replaced = sanitize_line(", ".join(run_sql(fleet, health, database, _DATABASE_NAMES)))
+            replaced = sanitize_line(", ".join(run_sql(session, health, database, _DATABASE_NAMES)))
         except NexusError as error:  # an import may be the repair
             replaced = f"cannot list them ({error.first_line})"
-    with open_context(cluster, f"postgres.import {file} --name {database.name}", database.volume) as context:
+    with open_context(cluster, f"postgres.import {file} --name {database.name}", database.volume, changes=True) as context:
         plan = prepare_restore(context, database.volume, SnapshotKind.DUMP, size=dump.size)
         warnings = (
             f"this replaces the roles of {database.name} and all its databases: {replaced}",
@@ -172,21 +170,21 @@ def check_not_declined(name: str, output: str) -> None:
         raise NexusError(f"Patroni declined to move the leader of {name}: {sanitize_line(declined[1])}", f"inv logs {name}")
 
 
-def _fetch_database(fleet: Fleet, name: str) -> DatabaseHealth:
-    databases = replicated_databases(with_member_statuses(fleet, fetch_services_health(manager_remotes(fleet))))
+def _fetch_database(session: Session, name: str) -> DatabaseHealth:
+    databases = replicated_databases(with_member_statuses(session, fetch_services_health(session)))
     if name not in databases:
         raise InputError([f"{name} has no standby"], "set `replicas: 3` in services.yml, then run inv deploy")
     return databases[name]
 
 
-def _switch_leader(fleet: Fleet, name: str, leader: MemberHealth, target: MemberHealth) -> None:
+def _switch_leader(session: Session, name: str, leader: MemberHealth, target: MemberHealth) -> None:
     """Request the switchover, and wait for its effect, because patronictl exits with 0 even if Patroni declines."""
     argv = ["patronictl", "switchover", "--force", "--leader", leader.short_name, "--candidate", target.short_name]
-    output = run_in_member(fleet, target, argv, timeout=_SWITCHOVER_TIMEOUT)
+    output = run_in_member(session, target, argv, timeout=_SWITCHOVER_TIMEOUT)
     check_not_declined(name, output)
     print_message(f"waiting for {target.name} to take writes, and for {leader.name} to follow it")
     for _ in Attempts(_SWITCHOVER_TIMEOUT, 1.0):
-        database = _fetch_database(fleet, name)
+        database = _fetch_database(session, name)
         has_moved = database.leader is not None and database.leader.name == target.name and database.is_writable
         pending = [member.reason for member in database.missing if member.host]
         if has_moved and not (pending or database.proxy.verdict.lacks_instances):

@@ -11,9 +11,9 @@ from ...common.errors import RefusedError
 from ...common.formatting import sanitize_line
 from ...common.refusals import Refusal
 from ...config.model.postgres import Database
+from ...session.context import Session
 from ...session.images import pull_missing_image
 from ...session.ssh.errors import checked
-from ...session.ssh.fleet import Fleet
 from .plan import DatabaseState
 
 _DESCRIBE = ("sh", "-c", "postgres --version || echo; getconf GNU_LIBC_VERSION || echo another C library")
@@ -30,7 +30,7 @@ class _Programs(NamedTuple):
         return f"PostgreSQL {self.major} with {self.libc}"
 
 
-def check_new_image(fleet: Fleet, state: DatabaseState, desired: Database) -> None:
+def check_new_image(session: Session, state: DatabaseState, desired: Database) -> None:
     """Compare a changed image with a running server. Without one, only the server's own check at its start applies.
 
     Raises:
@@ -44,7 +44,7 @@ def check_new_image(fleet: Fleet, state: DatabaseState, desired: Database) -> No
         servers = [(state.placed, state.deployed.name)]
     old, new = state.deployed.service, desired.service
     for host, name in servers if (old.image, old.image_ids) != (new.image, new.image_ids) else ():
-        remote, image = fleet[host], new.image_ids.get(host, str(new.image))
+        remote, image = session[host], new.image_ids.get(host, str(new.image))
         if (running := remote.run(["docker", "exec", naming.instance_id(name), *_DESCRIBE], repeat=True)).code:
             continue
         checked(remote.host, pull_missing_image(remote, image))

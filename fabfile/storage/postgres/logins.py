@@ -14,10 +14,10 @@ from ...common.refusals import Refusal
 from ...config.model.postgres import ADMIN, ADMIN_PASSWORD_VARIABLE, PASSWORD_VARIABLE, SERVER, Database, find_databases
 from ...config.model.secrets import Secrets
 from ...config.model.service import Services
-from ...health.queries import fetch_services_health, manager_remotes
+from ...health.queries import fetch_services_health
 from ...health.services import ServicesHealth
 from ...session.console.output import print_warnings
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from .plan import DatabaseChanges, PasswordChange
 from .queries import run_in_server
 
@@ -52,13 +52,13 @@ def _logins(database: Database, secrets: Secrets) -> tuple[_Login, _Login]:
     )
 
 
-def _is_rejected(fleet: Fleet, health: ServicesHealth, database: Database, login: _Login) -> bool:
+def _is_rejected(session: Session, health: ServicesHealth, database: Database, login: _Login) -> bool:
     """Log in as a client does. Raises NexusError if that fails for another reason than the password."""
     argv = ("bash", "-c", _LOG_IN, "login", login.role, login.database)
-    return bool(run_in_server(fleet, health, database, argv, login.password))
+    return bool(run_in_server(session, health, database, argv, login.password))
 
 
-def with_password_changes(fleet: Fleet, changes: DatabaseChanges, services: Services) -> DatabaseChanges:
+def with_password_changes(session: Session, changes: DatabaseChanges, services: Services) -> DatabaseChanges:
     """Add the owners whose secret has changed. `services` must have their digests.
 
     Raises:
@@ -76,9 +76,9 @@ def with_password_changes(fleet: Fleet, changes: DatabaseChanges, services: Serv
             message = f"the secrets of {plan.name} cannot change while it is stopped"
             raise RefusedError(Refusal.SERVICE_INELIGIBLE, message, f"inv service.start {plan.name}")
         try:
-            health = fetch_services_health(manager_remotes(fleet))
-            is_admin_rejected = stays_replicated and _is_rejected(fleet, health, old, admin)
-            if not is_admin_rejected and _is_rejected(fleet, health, old, owner):
+            health = fetch_services_health(session)
+            is_admin_rejected = stays_replicated and _is_rejected(session, health, old, admin)
+            if not is_admin_rejected and _is_rejected(session, health, old, owner):
                 found.append(PasswordChange(old, owner.role, owner.password, admin.password))
         except NexusError as error:
             # Any other server applies both when it starts. Members that do not run may need this deploy to recover.
@@ -98,23 +98,23 @@ def with_password_changes(fleet: Fleet, changes: DatabaseChanges, services: Serv
     return replace(changes, password_changes=tuple(found))
 
 
-def apply_password_changes(fleet: Fleet, changes: Sequence[PasswordChange]) -> None:
+def apply_password_changes(session: Session, changes: Sequence[PasswordChange]) -> None:
     """Change the passwords. psql sends only a hash, so no log gets one. Raises NexusError."""
     for change in changes:
         commands = ("SET default_transaction_read_only = off", f'\\password "{change.role}"')
         psql = (*SERVER, "admin", "-Xq", "-d", "template1", "--set=ON_ERROR_STOP=1", *(f"--command={c}" for c in commands))
         stdin = "".join(f"{line}\n" for line in (change.admin_password, change.password, change.password))
-        health = fetch_services_health(manager_remotes(fleet))
-        run_in_server(fleet, health, change.database, ("bash", "-c", _AS_ADMIN, "admin", *psql), stdin)
+        health = fetch_services_health(session)
+        run_in_server(session, health, change.database, ("bash", "-c", _AS_ADMIN, "admin", *psql), stdin)
 
 
-def check_owner_logins(fleet: Fleet, health: ServicesHealth, services: Services, secrets: Secrets) -> None:
+def check_owner_logins(session: Session, health: ServicesHealth, services: Services, secrets: Secrets) -> None:
     """Raise NexusError if one of the databases rejects its owner's secret. Other failed logins cause a warning."""
     stopped = {service.name for service in health.services if service.is_stopped}
     for name, database in find_databases(s for s in services if s.entry_name not in stopped).items():
         owner, _ = _logins(database, secrets)
         try:
-            is_rejected = _is_rejected(fleet, health, database, owner)
+            is_rejected = _is_rejected(session, health, database, owner)
         except NexusError as error:
             print_warnings([f"{owner.role} cannot log in to {name}: {error.first_line}"])
             continue

@@ -37,9 +37,9 @@ from ...health.postgres.members import query_members, run_in_member
 from ...health.postgres.model import find_leader
 from ...health.queries import fetch_services_health
 from ...session.consul_client.kv import KvStore, Put
-from ...session.facts.managers import running_managers
+from ...session.context import Session
 from ...session.facts.model import Facts
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from ..volumes.model import AWAITING_RESTORE, Placement
 from ..volumes.postgres import Disk, read_copies, read_disk, retire_copies, write_seed
@@ -57,30 +57,32 @@ _PREFLIGHT_TIMEOUT = 300.0  # seconds
 
 
 def plan_databases(
-    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets
+    session: Session, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets
 ) -> DatabaseChanges:
     """Plan each database of services.yml. Changes no host, and raises NexusError if a change is impossible."""
-    passwords = plan_passwords(fleet, services, facts.keys(), published, secrets)
+    passwords = plan_passwords(session, services, facts.keys(), published, secrets)
     databases = [(service, service.postgres) for service in services if service.postgres]
     is_replicated = any(settings.members == MEMBERS for _, settings in databases)
-    workers = fetch_workers(fleet, facts if is_replicated else {}, published)
+    workers = fetch_workers(session, facts if is_replicated else {}, published)
     plans, setups, recipes, entries = [], [], {}, {service.name: service for service in services}
     for service, settings in databases:
-        state = _observe(fleet, service, published, workers.hosts.keys(), facts.keys())
+        state = _observe(session, service, published, workers.hosts.keys(), facts.keys())
         check_version(service.name, settings.version, state)
         recipes[service.name] = RECIPE if services.updates_databases else choose_recipe(service, state.deployed)
         running = None if service.name in published.stops else state.deployed
-        setups.append(plan_setup(fleet, service, running, recipes[service.name]))
+        setups.append(plan_setup(session, service, running, recipes[service.name]))
         entries[service.name] = with_extensions(service, state.deployed)
         if settings.members == MEMBERS:
-            state = with_disks(fleet, state, service.pinned_volumes[0], workers)
+            state = with_disks(session, state, service.pinned_volumes[0], workers)
         plans.append(plan := plan_database(service, settings.members, state, workers, time.time()))
         if plan.source and state.deployed:
-            _require_restartable(fleet.select(running_managers(fleet.cluster, facts)), plan, published)
+            _require_restartable(session.via_running(facts).store, plan, published)
         added = (plan.source, *plan.joining) if plan.transition is Transition.CREATE else plan.joining
         workers = workers.reserving(added, request_mb(service))
     placed = {plan.volume: plan.source for plan in plans if plan.source}
-    servers = with_recipes(with_default_backups(replace(services, entries=tuple(entries.values())), fleet.cluster), recipes)
+    servers = with_recipes(
+        with_default_backups(replace(services, entries=tuple(entries.values())), session.cluster), recipes
+    )
     return DatabaseChanges(
         services=with_layouts(servers, {p.name: p.layout for p in plans if p.layout}),
         secrets=with_passwords(secrets, passwords),
@@ -91,9 +93,9 @@ def plan_databases(
     )
 
 
-def _require_restartable(servers: Sequence[Remote], plan: DatabasePlan, published: Published) -> None:
+def _require_restartable(store: KvStore, plan: DatabasePlan, published: Published) -> None:
     """Raise RefusedError unless the primary will stop the old generation and start the new one."""
-    problem, requests = f"the members of {plan.name} cannot change while", KvStore(servers).list_keys(keys.HOST_REQUESTS)
+    problem, requests = f"the members of {plan.name} cannot change while", store.list_keys(keys.HOST_REQUESTS)
     if stop := published.stops.get(plan.name):
         hint = "first recover it with the `replicas` that it had" if stop.for_recovery else f"inv service.start {plan.name}"
         raise RefusedError(Refusal.SERVICE_INELIGIBLE, f"{problem} it is stopped", hint)
@@ -103,43 +105,42 @@ def _require_restartable(servers: Sequence[Remote], plan: DatabasePlan, publishe
         raise RefusedError(Refusal.OUTAGE_RISK, f"{problem} {plan.source} is drained", f"inv host.undrain {plan.source}")
 
 
-def fetch_workers(fleet: Fleet, facts: Mapping[str, Facts], published: Published) -> Workers:
+def fetch_workers(session: Session, facts: Mapping[str, Facts], published: Published) -> Workers:
     """Return the workers in `published`. Only those with `facts` are available."""
     listed = published.hosts.hosts if published.hosts else {}
     hosts, workload = {name: host for name, host in listed.items() if "worker" in host.roles}, Workload()
-    if servers := fleet.select(running_managers(fleet.cluster, facts)):
+    if (running := session.via_running(facts)).managers:
         with suppress(HostError):  # the cluster flow may have yet to start Consul
-            workload = fetch_services_health(servers).workload
+            workload = fetch_services_health(running).workload
     available = (hosts.keys() & facts.keys()) - workload.drained
     return Workers(hosts=hosts, free_mb={name: replace(workload, hosts=hosts).free_mb(name) for name in available})
 
 
-def with_disks(fleet: Fleet, state: DatabaseState, volume: str, workers: Workers) -> DatabaseState:
+def with_disks(session: Session, state: DatabaseState, volume: str, workers: Workers) -> DatabaseState:
     """Add the disks of the available workers, if a member needs a host. A worker that fails counts as full."""
     if state.layout and set(state.layout.hosts) <= workers.hosts.keys():
         return state
-    disks, errors = for_each_host([fleet[name] for name in workers.free_mb], partial(read_disk, volume=volume))
+    disks, errors = for_each_host([session[name] for name in workers.free_mb], partial(read_disk, volume=volume))
     return replace(state, disks=disks | {error.host: Disk(0, 0) for error in errors})
 
 
 def _observe(
-    fleet: Fleet, service: Service, published: Published, workers: Collection[str], reachable: Collection[str]
+    session: Session, service: Service, published: Published, workers: Collection[str], reachable: Collection[str]
 ) -> DatabaseState:
     volume, spec = service.pinned_volumes[0], published.services.get(service.name)
     state = DatabaseState(placed=published.volume_hosts.get(volume, ""), unreachable=frozenset(workers) - {*reachable})
     deployed = find_databases(published.services.values()).get(service.name, Database(spec)) if spec else None
     if deployed and volume in deployed.specs[-1].pinned_volumes:
         down = {member.member_host for member in deployed.members} - {*reachable}
-        state = replace(state, deployed=deployed, members=query_members(fleet, deployed.members, skip=down))
+        state = replace(state, deployed=deployed, members=query_members(session, deployed.members, skip=down))
         shape = (len(deployed.members) or 1, deployed.specs[-1].env.get(VERSION_VARIABLE))
         if service.postgres and shape == (service.postgres.members, str(service.postgres.version)):
             return state
-    return replace(state, copies=read_copies([fleet[name] for name in workers if name in reachable], volume))
+    return replace(state, copies=read_copies([session[name] for name in workers if name in reachable], volume))
 
 
 def prepare_volumes(
-    fleet: Fleet,
-    servers: Sequence[Remote],
+    session: Session,
     plans: Sequence[DatabasePlan],
     specs: Mapping[str, ServiceSpec],
     published: Published,
@@ -158,23 +159,23 @@ def prepare_volumes(
     """
     for plan in plans:
         if plan.transition in (Transition.CREATE, Transition.GROW):
-            _check_member_starts(fleet[plan.source], plan, find_databases(specs.values())[plan.name].members[0])
+            _check_member_starts(session[plan.source], plan, find_databases(specs.values())[plan.name].members[0])
         elif plan.transition is Transition.KEEP and plan.state.deployed:
-            check_new_image(fleet, plan.state, find_databases(specs.values())[plan.name])
-    placements = [_new_placement(servers, plan, published, report) for plan in plans if plan.source]
+            check_new_image(session, plan.state, find_databases(specs.values())[plan.name])
+    placements = [_new_placement(session.store, plan, published, report) for plan in plans if plan.source]
     for plan in plans:
         if plan.paused:
-            run_in_member(fleet, plan.paused, ("patronictl", "resume"))
-        retire_copies((fleet[host] for host in plan.joining), plan.volume, report)
+            run_in_member(session, plan.paused, ("patronictl", "resume"))
+        retire_copies((session[host] for host in plan.joining), plan.volume, report)
         if plan.transition is Transition.SHRINK:
-            _pause_failover(fleet, plan)
+            _pause_failover(session, plan)
             report(f"{plan.name}: automatic failover is paused")
         elif plan.transition is Transition.RECOVER:
-            _require_leaderless(fleet, plan)
+            _require_leaderless(session, plan)
         if plan.transition not in (Transition.KEEP, Transition.REATTACH):
             generation = plan.layout.generation if plan.layout else 0
             report(f"{plan.name}: marking the copy on {plan.source} as the one to start from")
-            write_seed(fleet[plan.source], plan.volume, generation, may_create=plan.transition is Transition.CREATE)
+            write_seed(session[plan.source], plan.volume, generation, may_create=plan.transition is Transition.CREATE)
     return tuple(Put(keys.VOLUMES.of(placement.name), placement.value()) for placement in placements)
 
 
@@ -206,34 +207,34 @@ def _check_member_starts(remote: Remote, plan: DatabasePlan, member: ServiceSpec
         )
 
 
-def _new_placement(servers: Sequence[Remote], plan: DatabasePlan, published: Published, report: Reporter) -> Placement:
+def _new_placement(store: KvStore, plan: DatabasePlan, published: Published, report: Reporter) -> Placement:
     volume, is_new = plan.volume, plan.transition is Transition.CREATE
     # Among members, the primary moves the placement at any time.
     if not plan.state.layout and published.volume_hosts.get(volume, "") != plan.state.placed:
         raise OutdatedPlanError(f"the volume {volume}")
-    placement = PlacementStore(servers).get(volume) or Placement(volume, "")
+    placement = PlacementStore(store).get(volume) or Placement(volume, "")
     if placement.hold is not None and not is_new:
         message = f"the members of {plan.name} cannot change while {volume} is held: {placement.hold}"
         raise RefusedError(Refusal.UNFINISHED_OPERATION, message, "finish that command first; see inv volume.list")
-    if is_new and placement.hold is None and _has_had_data(servers, volume):
+    if is_new and placement.hold is None and _has_had_data(store, volume):
         report(f"{volume} has had data that no reachable host has, so {plan.name} waits for: inv volume.restore {volume}")
         placement = replace(placement, hold=AWAITING_RESTORE, since=round(time.time()), command=f"volume.restore {volume}")
     hosts = (plan.source, *plan.joining)
     return replace(placement, host=plan.source, fenced=tuple(host for host in placement.fenced if host not in hosts))
 
 
-def _has_had_data(servers: Sequence[Remote], volume: str) -> bool:
-    return any(name == volume for _, name in keys.VOLUME_MARKERS.names_in(KvStore(servers).list_keys(keys.REPORTS)))
+def _has_had_data(store: KvStore, volume: str) -> bool:
+    return any(name == volume for _, name in keys.VOLUME_MARKERS.names_in(store.list_keys(keys.REPORTS)))
 
 
-def _pause_failover(fleet: Fleet, plan: DatabasePlan) -> None:
+def _pause_failover(session: Session, plan: DatabasePlan) -> None:
     """Keep the leader on `plan.source`. Otherwise it would hand over when it stops, and miss its successor's commits."""
     member = next(member for member in plan.state.members if member.host == plan.source)
     try:
         with suppress(HostError):  # it fails if an interrupted deploy has paused it, so only the status counts
-            run_in_member(fleet, member, ("patronictl", "pause", "--wait"))
+            run_in_member(session, member, ("patronictl", "pause", "--wait"))
         for _ in Attempts(_PAUSE_TIMEOUT, 0.5):
-            if (status := query_members(fleet, [member.spec])[0].status) and status.is_paused:
+            if (status := query_members(session, [member.spec])[0].status) and status.is_paused:
                 break
         else:
             raise HostError(plan.source, f"cannot pause the failover of {plan.name}", "inv status; then deploy again")
@@ -241,19 +242,19 @@ def _pause_failover(fleet: Fleet, plan: DatabasePlan) -> None:
             raise OutdatedPlanError(f"the leader of {plan.name}")
     except BaseException:
         with suppress(NexusError):
-            run_in_member(fleet, member, ("patronictl", "resume"))
+            run_in_member(session, member, ("patronictl", "resume"))
         raise
 
 
-def _require_leaderless(fleet: Fleet, plan: DatabasePlan) -> None:
-    members = query_members(fleet, [member.spec for member in plan.state.members if member.host in plan.state.copies])
+def _require_leaderless(session: Session, plan: DatabasePlan) -> None:
+    members = query_members(session, [member.spec for member in plan.state.members if member.host in plan.state.copies])
     if find_leader(members) or any(member.is_ready for member in members):
         raise OutdatedPlanError(f"the leader of {plan.name}")
 
 
-def retire_former_members(fleet: Fleet, plans: Sequence[DatabasePlan], report: Reporter) -> None:
+def retire_former_members(session: Session, plans: Sequence[DatabasePlan]) -> None:
     """Turn the other copies of the databases that have shrunk into old copies. Call it once the single servers are ready."""
     for plan in plans:
         if plan.transition in (Transition.SHRINK, Transition.RECOVER):
-            others = [fleet[host] for host in plan.state.copies if host != plan.source]
-            retire_copies(others, plan.volume, report, [member.name for member in plan.state.members])
+            others = [session[host] for host in plan.state.copies if host != plan.source]
+            retire_copies(others, plan.volume, session.report, [member.name for member in plan.state.members])

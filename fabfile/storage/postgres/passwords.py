@@ -21,13 +21,13 @@ from ...config.model.service import Published, Service, Services
 from ...config.services.keys.secrets import database_secret_names
 from ...config.services.postgres import POSTGRES_HINT
 from ...session.console.output import print_message
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.operations import ClusterVault
 from ..volumes.postgres import read_copies
 
 
 def plan_passwords(
-    fleet: Fleet, services: Services, hosts: Collection[str], published: Published, secrets: Secrets
+    session: Session, services: Services, hosts: Collection[str], published: Published, secrets: Secrets
 ) -> dict[str, str]:
     """Return the passwords that the databases lack, by scoped secret name. Changes nothing.
 
@@ -40,7 +40,7 @@ def plan_passwords(
     missing = database_secret_names(services) - secrets.app_values(services.app).keys()
     databases, existing = [service for service in services if service.postgres], set(published.volume_hosts)
     if unplaced := {s.pinned_volumes[0] for s in databases if missing.intersection(s.secrets.values())} - existing:
-        workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
+        workers = session.select(host for host in session.cluster.hosts_with_role("worker") if host.name in hosts)
         existing.update(volume for volume in unplaced if read_copies(workers, volume))
     option = f" --env {services.environment}" if services.environment else ""
     with_data = (database for database in databases if database.pinned_volumes[0] in existing)

@@ -13,9 +13,9 @@ from functools import partial
 from ...common.errors import HostError, InputError, NexusError
 from ...config.model.postgres import EXTENSIONS_VARIABLE, Database, find_databases, recipe_of
 from ...config.model.service import Service
-from ...health.queries import fetch_services_health, find_service, manager_remotes
+from ...health.queries import fetch_services_health, find_service
 from ...session.console.output import print_warnings
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from .expand import is_replaced
 from .queries import run_sql
 
@@ -56,14 +56,14 @@ def with_extensions(server: Service, deployed: Database | None) -> Service:
     return replace(server, env={**server.env, EXTENSIONS_VARIABLE: names}) if names else server
 
 
-def plan_setup(fleet: Fleet, server: Service, deployed: Database | None, recipe: int) -> Setup:
+def plan_setup(session: Session, server: Service, deployed: Database | None, recipe: int) -> Setup:
     """Compare the running database with services.yml. Raises InputError if it lacks the files of an extension."""
     desired = server.postgres.extensions if server.postgres else ()
     leaves_first_recipe = deployed and recipe_of(deployed.service) == 1 < recipe
     if not (deployed and deployed.service.engine and (desired or leaves_first_recipe)):
         return Setup(server.name, at_start=desired)
     try:
-        query = partial(run_sql, fleet, fetch_services_health(manager_remotes(fleet)), deployed)
+        query = partial(run_sql, session, fetch_services_health(session), deployed)
         rows = query("SELECT name, installed_version FROM pg_available_extensions") if desired else []
         owners = query(_OWNER_WITHOUT_CREATEDB.format(server.env["POSTGRES_USER"])) if leaves_first_recipe else []
     except NexusError as error:  # this deploy may be the repair
@@ -80,28 +80,28 @@ def plan_setup(fleet: Fleet, server: Service, deployed: Database | None, recipe:
     return replace(setup, extensions=missing)
 
 
-def apply_setups(fleet: Fleet, setups: Iterable[Setup]) -> None:
+def apply_setups(session: Session, setups: Iterable[Setup]) -> None:
     """Change the running databases. Raises NexusError."""
     for setup in setups:
-        _apply(fleet, setup.name, setup.extensions, setup.grantee)
+        _apply(session, setup.name, setup.extensions, setup.grantee)
 
 
-def verify_extensions(fleet: Fleet, setups: Iterable[Setup]) -> None:
+def verify_extensions(session: Session, setups: Iterable[Setup]) -> None:
     """Create the extensions that a start has skipped. Raises NexusError with the reason if that fails again."""
     for setup in setups:
-        _apply(fleet, setup.name, setup.at_start)
+        _apply(session, setup.name, setup.at_start)
 
 
-def _apply(fleet: Fleet, name: str, extensions: Iterable[str], grantee: str = "") -> None:
+def _apply(session: Session, name: str, extensions: Iterable[str], grantee: str = "") -> None:
     statements = [f'CREATE EXTENSION IF NOT EXISTS "{extension}" CASCADE' for extension in extensions]
     statements += [f"ALTER ROLE {grantee} CREATEDB"] if grantee else []
     if not statements:
         return
-    health = fetch_services_health(manager_remotes(fleet))
+    health = fetch_services_health(session)
     if find_service(health, name).is_stopped:
         return
     database = find_databases(health.workload.specs.values())[name]
     try:
-        run_sql(fleet, health, database, "; ".join(["SET search_path = public", *statements]))
+        run_sql(session, health, database, "; ".join(["SET search_path = public", *statements]))
     except HostError as error:
         raise NexusError(f"{name}: {error.message}", f"the database keeps running; see {_EXTENSIONS_GUIDE}") from error

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -21,7 +21,7 @@ from ...session.console.inputs import load_inventory
 from ...session.console.names import resolve_volume
 from ...session.console.output import confirm_by_name, print_json, print_message, print_table
 from ...session.consul_client.published_services import read_deployed_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.state.inventory import require_deployed_hosts
 from ...session.workspace.services_file import load_services_file
 from .checks import check_volume_name, plan_removal
@@ -35,17 +35,20 @@ NAME_HELP = "the volume's name in services.yml"
 
 
 @contextmanager
-def open_context(cluster: Cluster, command_line: str, name: str = "", read_only: bool = False) -> Iterator[VolumeContext]:
-    """Connect to the hosts and survey one volume, or all volumes if `name` is empty."""
+def open_context(
+    cluster: Cluster, command_line: str, name: str = "", read_only: bool = False, *, changes: bool = False
+) -> Iterator[VolumeContext]:
+    """Connect to the hosts and survey one volume, or all volumes if `name` is empty. `changes` is as in `Session`."""
     try:
         configured = load_services_file(cluster)
     except InputError as error:  # the volume may belong to another application, and may be needed urgently
         print_message(f"warning: {error.problems[0]}; using only the deployed services")
         configured = Services()
-    with Fleet(cluster) as fleet:
-        survey, servers = survey_volumes(fleet, configured, name, read_only)
-        services = with_undeployed(read_deployed_services(servers), configured)
-        yield VolumeContext(fleet, servers, survey, command_line, print_message, services)
+    with Session(cluster) as session:
+        with session.checking_versions() if changes else nullcontext():
+            survey, reachable = survey_volumes(session, configured, name, read_only)
+        services = with_undeployed(read_deployed_services(reachable.store), configured)
+        yield VolumeContext(reachable, survey, command_line, services)
 
 
 def load_volume(inventory: str, name: str, env: str) -> tuple[Cluster, str]:
@@ -60,8 +63,8 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     """List volumes with their host, size, services and state, their last good backup and last proven restore."""
     with open_context(load_inventory(inventory_, warn=False), "volume.list") as context:
         states = list_volume_states(context.survey)
-        health = fetch_backup_health(context.servers) if context.fleet.cluster.backups else None
-        checked = check_balancers(context.fleet, context.survey.standbys, context.survey.unreachable)
+        health = fetch_backup_health(context.session.store) if context.session.cluster.backups else None
+        checked = check_balancers(context.session, context.survey.standbys, context.survey.unreachable)
     scheduled = health.volumes if health else {}
     if json:
         records = {name: volume_backups_json(volume) for name, volume in scheduled.items()}
@@ -85,7 +88,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
         if context.survey.standbys:
             print()
             print_table(STANDBY_COLUMNS, standby_rows(checked))
-            for problem in standby_problems(context.survey.standbys, context.fleet.cluster, health):
+            for problem in standby_problems(context.survey.standbys, context.session.cluster, health):
                 print_message(problem.line)
             for problem in stranded_problems(context.survey.standbys):
                 print_message(problem.line_with_fix)
@@ -119,7 +122,7 @@ def move(
 ) -> None:
     """Move a volume and its services to another host, retaining the old copy. If interrupted, re-run it or move it back."""
     cluster, name = load_volume(inventory_, name, env)
-    with open_context(cluster, f"volume.move {name} {host}", name) as context:
+    with open_context(cluster, f"volume.move {name} {host}", name, changes=True) as context:
         select_volume(context, name).move(host, yes=yes, accept_risk=accept_risk)
 
 
@@ -133,7 +136,7 @@ def remove(
     """Permanently delete a volume or an old copy. Fails if a service uses it."""
     cluster, name = load_volume(inventory_, name, env)
     require_deployed_hosts(cluster)
-    with open_context(cluster, f"volume.remove {name}", name) as context:
+    with open_context(cluster, f"volume.remove {name}", name, changes=True) as context:
         directory, placement = plan_removal(context.survey, name, host)
         changed = f", last changed {format_minute(directory.changed)}" if directory.changed else ""
         question = (

@@ -1,8 +1,8 @@
-"""The connections and the survey with which a volume command starts, and its locks and holds."""
+"""The session and the survey with which a volume command starts, and its locks and holds."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -13,10 +13,9 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ...common.errors import NexusError, RefusedError
 from ...common.refusals import Refusal
 from ...config.model.service import Services
-from ...session.consul_client.application_lock import ApplicationLock, application_lock
-from ...session.consul_client.kv import KvStore
+from ...session.consul_client.application_lock import ApplicationLock
 from ...session.consul_client.published_services import fetch_published_services
-from ...session.ssh.fleet import Fleet
+from ...session.context import Session
 from ...session.ssh.remote import Remote, guarded_by
 from .hold import Hold
 from .model import PERSISTENT_HOLDS, Placement, VolumeSurvey, colocated_volumes, volume_owners
@@ -27,29 +26,22 @@ from .users import VolumeUsers, wait_until_unused
 
 @dataclass(frozen=True, slots=True)
 class VolumeContext:
-    """The connections and state that every volume operation needs.
+    """The session and the state that every volume operation needs.
 
     Attributes:
-        servers: The reachable managers.
+        session: Uses the reachable managers.
         command: The running command, as shown to other operators.
-        report: Called with each progress message.
         services: The services from services.yml.
     """
 
-    fleet: Fleet
-    servers: Sequence[Remote]
+    session: Session
     survey: VolumeSurvey
     command: str
-    report: Callable[[str], None]
     services: Services
 
     @property
-    def kv_store(self) -> KvStore:
-        return KvStore(self.servers)
-
-    @property
     def placements(self) -> PlacementStore:
-        return PlacementStore(self.servers)
+        return PlacementStore(self.session.store)
 
     @contextmanager
     def locked(self, *names: str) -> Iterator[ApplicationLock]:
@@ -62,14 +54,14 @@ class VolumeContext:
             LockBusyError: A command is changing the hosts, or a volume of the same application.
             RefusedError: Another service has started to use one of the volumes since the survey.
         """
-        published = fetch_published_services(self.servers)
+        published = fetch_published_services(self.session.store)
         owners = {app for name in names for app in volume_owners(name, published, self.survey.specs)}
         with ExitStack() as stack:
             for app in sorted(owners):
-                lock = application_lock(self.servers, app, self.command, self.report, changes_volumes=True)
+                lock = self.session.application_lock(app, self.command, changes_volumes=True)
                 held = stack.enter_context(lock)
                 stack.enter_context(guarded_by(held.check))
-            desired = self.kv_store.read(keys.DESIRED_SERVICES)
+            desired = self.session.store.read(keys.DESIRED_SERVICES)
             for name in names:
                 if _mounted_by(desired.services.values() if desired else (), name) - _mounted_by(self.survey.specs, name):
                     problem = f"{name}: another process has changed its services"
@@ -97,7 +89,7 @@ class VolumeContext:
             wait: Whether to wait until the volume's host confirms that the volume is unused.
         """
         name, host = placement.name, placement.host
-        remote = self.fleet[host] if wait else None
+        remote = self.session[host] if wait else None
         placement, stored = self.placements.refresh(placement), self.placements.all()
         # If a volume that the services also need has already moved, they cannot run here again.
         hosts = {stored[other].host for other in colocated_volumes(self.survey.specs, name)[1:] if other in stored}
@@ -108,7 +100,7 @@ class VolumeContext:
         undo = partial(self._undo_hold, hold, hold.placements[name], remote, was_placed=bool(placement.index))
         with hold.lifted_afterwards(on_failure=undo):
             if remote:
-                wait_until_unused(remote, name, self.users(name), self.report)
+                wait_until_unused(remote, name, self.users(name), self.session.report)
             yield hold
 
     def _undo_hold(self, hold: Hold, held: Placement, remote: Remote | None, *, was_placed: bool) -> None:
@@ -119,17 +111,17 @@ class VolumeContext:
                 # The directory must be back in place before services start.
                 run_volume_script(remote, "clean", held.name)
             if (current := self.placements.get(held.name)) and current.hold in PERSISTENT_HOLDS:
-                self.report(f"{held.name} is still held until a restore finishes, or {hint}")
+                self.session.report(f"{held.name} is still held until a restore finishes, or {hint}")
             elif was_placed:
                 hold.lift()
             else:
                 self.placements.delete(held)
         except NexusError as error:
-            self.report(f"{held.name} may still be held ({error.first_line}); if so, {hint}")
+            self.session.report(f"{held.name} may still be held ({error.first_line}); if so, {hint}")
 
     def new_hold(self, placement: Placement, lock: ApplicationLock) -> Hold:
         """Return a hold on one volume, which is not taken yet."""
-        return Hold(self.servers, lock, [placement], placement_conflict(placement.name))
+        return Hold(self.session.store, lock, [placement], placement_conflict(placement.name))
 
     def hold_reason(self, lock: ApplicationLock) -> str:
         """Return the reason of this command's holds, as shown to other operators."""

@@ -28,7 +28,7 @@ def wait_for_services(context: VolumeContext, name: str, stopped_at: float | Non
     awaited = {*services, *(member.name for member in context.survey.available_members(name).values())}
     timeout = SERVICE_READY_TIMEOUT + max(map(context.survey.start_period, (name, *others)))
     if not wait_until_converged(
-        context.fleet, awaited, timeout, lambda text: print_message(f"services: {text}"), lambda _: True
+        context.session.via_all(), awaited, timeout, lambda text: print_message(f"services: {text}"), lambda _: True
     ):
         print_message(f"error: {', '.join(services)} did not become ready within {timeout:.0f} s")
         print_message("hint: inv service.list; inv events; inv service.logs NAME")

@@ -8,7 +8,7 @@ needs the host's cooperation. The host's data is never deleted.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys, naming
@@ -20,8 +20,9 @@ from nexus_agents.protocol.view import KvView
 from ...common.errors import HostError
 from ...health.network import TableConfirmation, parse_network_health
 from ...health.services_parser import KV_PREFIXES, live_hosts
-from ...session.consul_client.api import Consul, query_first_server
+from ...session.consul_client.api import Consul
 from ...session.consul_client.kv import KvStore
+from ...session.context import Session
 from ...session.ssh.errors import command_error
 from ...session.ssh.remote import Remote
 from .hold import Hold
@@ -111,9 +112,7 @@ def evaluate_fence(values: KvView, live: Collection[str], placement: Placement, 
     )
 
 
-def fence_volume(
-    servers: Sequence[Remote], survey: VolumeSurvey, hold: Hold, name: str, report: Callable[[str], None]
-) -> None:
+def fence_volume(session: Session, survey: VolumeSurvey, hold: Hold, name: str) -> None:
     """Fence the host of a held volume, and wait until the other hosts enforce the fence.
 
     Safe to repeat. Lifting the hold on the same host also lifts the fence.
@@ -123,17 +122,17 @@ def fence_volume(
     """
     held = hold.placements[name]
     host = held.host
-    report(f"{name}: fencing {host}")
+    session.report(f"{name}: fencing {host}")
     hold.write(replace(held, fenced=tuple(sorted({*held.fenced, host}))))
-    state = _wait_for_fence(servers, survey, hold.placements[name])
-    report(f"{name}: {host} is fenced, and gets no traffic for it from the cluster")
+    state = _wait_for_fence(session, survey, hold.placements[name])
+    session.report(f"{name}: {host} is fenced, and gets no traffic for it from the cluster")
     if state.is_running:
-        report(f"warning: {host} has not stopped its stale copy yet; restart its nexus-worker, or power it off")
+        session.report(f"warning: {host} has not stopped its stale copy yet; restart its nexus-worker, or power it off")
     if state.down:
-        report(f"warning: hosts that are down enforce the fence only after they reconnect: {', '.join(state.down)}")
+        session.report(f"warning: hosts that are down enforce the fence only after they reconnect: {', '.join(state.down)}")
 
 
-def _wait_for_fence(servers: Sequence[Remote], survey: VolumeSurvey, placement: Placement) -> FenceState:
+def _wait_for_fence(session: Session, survey: VolumeSurvey, placement: Placement) -> FenceState:
     """Wait until the fence is effective. If the fenced host is alive, also give it time to stop its services."""
     state, started = FenceState(), time.monotonic()
 
@@ -145,7 +144,7 @@ def _wait_for_fence(servers: Sequence[Remote], survey: VolumeSurvey, placement: 
     while True:
         elapsed = time.monotonic() - started
         try:
-            state = query_first_server(servers, observe)
+            state = session.query(observe)
         except HostError:  # a leader election may be in progress
             if elapsed > FENCE_TIMEOUT:
                 raise

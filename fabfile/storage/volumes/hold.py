@@ -16,7 +16,6 @@ from nexus_agents.protocol import keys
 from ...common.errors import NexusError, RefusedError
 from ...session.consul_client.application_lock import ApplicationLock
 from ...session.consul_client.kv import Delete, KvConflictError, KvStore, Put
-from ...session.ssh.remote import Remote
 from .model import PERSISTENT_HOLDS, Placement
 from .store import PlacementStore
 
@@ -34,9 +33,9 @@ class Hold:
     """
 
     def __init__(
-        self, servers: Sequence[Remote], lock: ApplicationLock, placements: Iterable[Placement], conflict: RefusedError
+        self, store: KvStore, lock: ApplicationLock, placements: Iterable[Placement], conflict: RefusedError
     ) -> None:
-        self._kv, self._store, self._lock, self._conflict = KvStore(servers), PlacementStore(servers), lock, conflict
+        self._kv, self._store, self._lock, self._conflict = store, PlacementStore(store), lock, conflict
         self.placements = {placement.name: placement for placement in placements}
 
     def take(self, host: str, *, command: str, reason: str, is_serving: bool, skip: Collection[str] = ()) -> None:

@@ -33,7 +33,7 @@ def require_safe_layout(context: VolumeContext, name: str, host: str, change: Vo
 def fetch_layout(context: VolumeContext, name: str, host: str) -> list[LayoutFinding]:
     """Return how the volume on the host differs from a plain directory. Raises HostError."""
     with parsing_host_data(host, f"the layout of {name}"):
-        return parse_layout(run_volume_script(context.fleet[host], "layout", name, repeat=True))
+        return parse_layout(run_volume_script(context.session[host], "layout", name, repeat=True))
 
 
 def move_volumes(context: VolumeContext, placements: Sequence[Placement], host: str) -> bool:
@@ -54,7 +54,7 @@ def move_volumes(context: VolumeContext, placements: Sequence[Placement], host: 
             move_volume(context, placement, host)
         except BaseException:
             if index:
-                context.report(
+                context.session.report(
                     f"{to_move[0].name} has moved but {placement.name} has not; their services need both: run it again"
                 )
             raise
@@ -63,20 +63,22 @@ def move_volumes(context: VolumeContext, placements: Sequence[Placement], host: 
 
 def move_volume(context: VolumeContext, placement: Placement, host: str) -> None:
     """Copy the volume to the host, verify the copy, and update the placement. The old copy is renamed and retained."""
-    source, target, name = context.fleet[placement.host], context.fleet[host], placement.name
+    source, target, name = context.session[placement.host], context.session[host], placement.name
     with context.quiesce(placement) as (hold, copy_id):
         with staging_area(target, name):
-            copy_volume(source, target, name, copy_id, TransferProgress(context.survey.size(placement), context.report))
-            context.report(f"{name}: copied; verifying checksums")
+            copy_volume(
+                source, target, name, copy_id, TransferProgress(context.survey.size(placement), context.session.report)
+            )
+            context.session.report(f"{name}: copied; verifying checksums")
             _verify_copy(source, target, name, copy_id)
             if usage := find_volume_users(source, name, context.survey.services(name)):
                 raise HostError(source.host.name, f"{name} came into use during the copy: {usage}", "inv events")
             if host in placement.fenced:
-                wait_until_unused(target, name, context.users(name), context.report)
+                wait_until_unused(target, name, context.users(name), context.session.report)
             hold.begin_switch()
             run_volume_script(target, "commit", name, copy_id, old_copy_suffix("moved"))
         hold.write(hold.placements[name].active_on(host))
-        context.report(f"{name}: now placed on {host}")
+        context.session.report(f"{name}: now placed on {host}")
         rename_old_copies(context, name, [source])
 
 
@@ -85,7 +87,7 @@ def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Pla
     others = [d.host for d in context.survey.directories if d.name == placement.name and d.host != host]
     with context.locked(placement.name):
         for other in others:
-            if usage := find_volume_users(context.fleet[other], placement.name, context.survey.services(placement.name)):
+            if usage := find_volume_users(context.session[other], placement.name, context.survey.services(placement.name)):
                 raise RefusedError(
                     Refusal.VOLUME_IN_USE,
                     f"{placement.name} is in use on {other}: {usage}",
@@ -107,10 +109,10 @@ def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
         is_changed = current is not None and (current.hold is not None or not current.index)
         if current and is_changed:  # this is how an operator ends even one of PERSISTENT_HOLDS
             context.new_hold(current, lock).write(current.active_on(current.host))
-        context.kv_store.delete(keys.PENDING_RESTORES.of(placement.name))
-        rename_old_copies(context, placement.name, [context.fleet[host] for host in stale_hosts])
+        context.session.store.delete(keys.PENDING_RESTORES.of(placement.name))
+        rename_old_copies(context, placement.name, [context.session[host] for host in stale_hosts])
         for_each_host(
-            (r for r in context.fleet if r.host.name in context.survey.free),
+            (r for r in context.session if r.host.name in context.survey.free),
             lambda r: run_volume_script(r, "clean", placement.name),
         )
     return is_changed or bool(stale_hosts)
@@ -154,11 +156,13 @@ def rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remot
         try:
             lines = run_volume_script(remote, "retire", name, old_copy_suffix("moved"))
         except HostError as error:
-            context.report(f"renaming the old copy failed ({error.message}); volume.list shows it")
+            context.session.report(f"renaming the old copy failed ({error.message}); volume.list shows it")
             continue
         for line in lines:
             copy = line.removeprefix("saved ")
-            context.report(f"{remote.host.name}: the old copy is saved as {copy}; inv volume.remove {copy} deletes it")
+            context.session.report(
+                f"{remote.host.name}: the old copy is saved as {copy}; inv volume.remove {copy} deletes it"
+            )
 
 
 def old_copy_suffix(reason: str) -> str:

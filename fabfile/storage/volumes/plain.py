@@ -52,9 +52,9 @@ class Volume:
     def commit(self, host: str, copy_id: str) -> None:
         """Replace the volume's data with the staged copy, and retain the previous data. Needs the hold."""
         suffix = operations.old_copy_suffix("replaced")
-        for line in run_volume_script(self.context.fleet[host], "commit", self.name, copy_id, suffix):
+        for line in run_volume_script(self.context.session[host], "commit", self.name, copy_id, suffix):
             copy = line.removeprefix("saved ")
-            self.context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
+            self.context.session.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
 
     def wait_for_copy(self, host: str) -> None:
         """Wait until a standby, if the volume has one, has the data that was committed on the host."""
@@ -69,20 +69,20 @@ class Volume:
         """
         context, name = self.context, self.name
         review_risks((), accept_risk, yes=yes)
-        placements = plan_move(context.survey, context.fleet.cluster, name, host)
+        placements = plan_move(context.survey, context.session.cluster, name, host)
         placements = [
             _confirm_and_adopt(context, placement, host, yes) if context.survey.can_adopt(placement, host) else placement
             for placement in placements
         ]
         to_move = [placement for placement in placements if placement.host != host]
         for placement in to_move:
-            check_matching_uids(context.survey, placement.name, context.fleet[placement.host], context.fleet[host])
+            check_matching_uids(context.survey, placement.name, context.session[placement.host], context.session[host])
         if to_move:
-            workload = fetch_services_health(context.servers).workload
+            workload = fetch_services_health(context.session).workload
             check_change_fits(workload, workload.with_volumes_on(host, [placement.name for placement in to_move]))
             _confirm_move(context, to_move, host, yes)
             for placement in to_move:
-                pull_missing_images(context.survey, placement.name, context.fleet[host], print_message)
+                pull_missing_images(context.survey, placement.name, context.session[host], print_message)
         was_held = any(placement.hold not in (None, AWAITING_RESTORE) for placement in placements)
         stopped_at = context.placements.stopped_at([placement.name for placement in placements])
         cleaned_up = operations.move_volumes(context, placements, host)
@@ -99,11 +99,11 @@ class Volume:
 
     def drop(self, directory: VolumeDirectory) -> None:
         """Delete the volume's active copy. Needs the hold."""
-        run_volume_script(self.context.fleet[directory.host], "drop", self.name)
+        run_volume_script(self.context.session[directory.host], "drop", self.name)
 
     def drop_copy(self, directory: VolumeDirectory) -> None:
         """Delete a directory that is not the active copy. Needs the lock."""
-        run_volume_script(self.context.fleet[directory.host], "drop", self.name)
+        run_volume_script(self.context.session[directory.host], "drop", self.name)
 
     def abandon(self) -> None:
         """Delete this kind's own records of a volume whose host has left the cluster. Needs the lock."""
@@ -112,7 +112,9 @@ class Volume:
 def _confirm_and_adopt(context: VolumeContext, placement: Placement, host: str, yes: bool) -> Placement:
     directory = context.survey.directory(placement.name, host)
     changed = f", last changed {format_minute(directory.changed)}" if directory and directory.changed else ""
-    status = f"is {placement.host}, which is not in {context.fleet.cluster.source.name}" if placement.host else "is unknown"
+    status = (
+        f"is {placement.host}, which is not in {context.session.cluster.source.name}" if placement.host else "is unknown"
+    )
     print_message(
         f"the host of {placement.name} {status}; "
         f"{host} has a copy ({format_bytes(directory.size if directory else 0)}{changed})"

@@ -159,13 +159,13 @@ class ReplicatedVolume(Volume):
     @override
     def allow_empty(self, host: str) -> None:
         if layout := _fetch_unchanged_database(self.context, self.name).layout:
-            write_seed(self.context.fleet[host], self.name, layout.generation, may_create=True)
+            write_seed(self.context.session[host], self.name, layout.generation, may_create=True)
 
 
 def _fetch_unchanged_database(context: VolumeContext, volume: str) -> Database:
     """Return the volume's database. Raises RefusedError if it has been deployed or restored since the survey."""
     name = context.survey.group(volume)
-    database = find_databases(fetch_published_services(context.servers).services.values()).get(name)
+    database = find_databases(fetch_published_services(context.session.store).services.values()).get(name)
     if database is None or members_by_host(database.members, volume) != context.survey.members(volume):
         raise _changed_error(name)
     return database
@@ -179,20 +179,20 @@ def _start_generation(context: VolumeContext, volume: str, host: str) -> None:
     database = _fetch_unchanged_database(context, volume)
     assert database.layout is not None  # noqa: S101  the volume has members
     layout = replace(database.layout, generation=next_generation(time.time(), database.layout.generation))
-    write_seed(context.fleet[host], volume, layout.generation)
+    write_seed(context.session[host], volume, layout.generation)
     _publish(context, database.with_layout(layout))
-    others = [context.fleet[other] for other in context.survey.available_members(volume) if other != host]
-    retire_copies(others, volume, context.report, context.users(volume).services)
+    others = [context.session[other] for other in context.survey.available_members(volume) if other != host]
+    retire_copies(others, volume, context.session.report, context.users(volume).services)
 
 
 def _publish(context: VolumeContext, database: Database) -> None:
     for _ in range(_MAX_ATTEMPTS):
-        values = context.kv_store.view(keys.DESIRED_SERVICES)
+        values = context.session.store.view(keys.DESIRED_SERVICES)
         published = parse_published(values)
         if database.name not in published.services:
             break
         specs = {**published.services, **{spec.name: spec for spec in database.specs}}
-        if context.kv_store.put(
+        if context.session.store.put(
             keys.DESIRED_SERVICES,
             desired_services_value(specs, published.unreadable),
             index=values.index(keys.DESIRED_SERVICES),

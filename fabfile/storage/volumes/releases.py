@@ -17,7 +17,6 @@ from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.restores import UndoneRelease
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...session.consul_client.kv import KvStore
 from .context import VolumeContext
 from .standby.operations import StandbyVolumes
 
@@ -77,7 +76,7 @@ def find_undone_releases(
 
 def fetch_undone_releases(context: _Context, volume: str, at: float | None) -> dict[str, UndoneRelease]:
     """Call `find_undone_releases` with the cluster's records. Raises HostError."""
-    records = KvStore(context.servers).get_prefix(keys.RELEASES).all(keys.RELEASES)
+    records = context.session.store.get_prefix(keys.RELEASES).all(keys.RELEASES)
     return find_undone_releases(volume, context.survey.specs, records, at)
 
 
@@ -92,7 +91,7 @@ def list_undone_releases(context: _Context, volume: str, at: float | None) -> tu
 def record_undone_releases(context: _Context, volume: str, at: float | None) -> None:
     """Store the result of `fetch_undone_releases`. Call it while the volume is held, before the switch. Raises HostError."""
     for name, undone in fetch_undone_releases(context, volume, at).items():
-        KvStore(context.servers).put(keys.UNDONE_RELEASES.of(name), undone)
+        context.session.store.put(keys.UNDONE_RELEASES.of(name), undone)
 
 
 def describe_undone_releases(services: Collection[str], data: str = "the restored data") -> list[str]:

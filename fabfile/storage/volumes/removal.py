@@ -21,7 +21,7 @@ def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement:
             context.placements.delete(placement)
         return
     volume.check_drop(directory, is_active=placement is not None)
-    if usage := find_volume_users(context.fleet[host], name, ()):
+    if usage := find_volume_users(context.session[host], name, ()):
         raise RefusedError(Refusal.VOLUME_IN_USE, f"{name} is in use on {host}: {usage}", "inv volume.list")
     if placement is None:
         with context.locked(name):

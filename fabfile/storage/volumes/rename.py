@@ -72,7 +72,7 @@ def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], No
         yield stopped_at
         context.placements.delete_data_markers(old)
         obsolete = keys.VOLUMES.of(old), keys.PENDING_RESTORES.of(old), keys.BACKUP_REPORTS.of(plan.source.host, old)
-        context.kv_store.transact(Delete(key) for key in obsolete)
+        context.session.store.transact(Delete(key) for key in obsolete)
 
 
 def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) -> None:
@@ -80,18 +80,18 @@ def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) 
 
     On failure, the holds are undone, unless this command is resuming an earlier rename.
     """
-    source, remote = plan.source, context.fleet[plan.source.host]
+    source, remote = plan.source, context.session[plan.source.host]
     key, marker = keys.VOLUMES.of(plan.new), keys.VOLUME_MARKERS.of(source.host, plan.new)
     users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
     is_new = plan.stage is RenameStage.NOT_STARTED
     hold = context.new_hold(context.placements.refresh(source), lock)
     try:
         hold.take(source.host, command=context.command, reason=context.hold_reason(lock), is_serving=True)
-        wait_until_unused(remote, source.name, users, context.report)
+        wait_until_unused(remote, source.name, users, context.session.report)
         held = replace(hold.placements[source.name], hold=RENAMING)
         # The marker stops the worker from creating an empty directory, even if a restored Consul snapshot drops the hold.
         added = Put(key, held.value()), Put(marker, True)
-        context.kv_store.transact((lock.fence, put_placement(held), *added))
+        context.session.store.transact((lock.fence, put_placement(held), *added))
     except BaseException:
         if is_new:
             with suppress(NexusError):
@@ -100,24 +100,24 @@ def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) 
 
 
 def _switch(context: VolumeContext, plan: Rename) -> None:
-    old, remote = plan.source.name, context.fleet[plan.source.host]
+    old, remote = plan.source.name, context.session[plan.source.host]
     key, lifted = keys.VOLUMES.of(plan.new), replace(plan.source, hold=None).value()
     try:
         run_volume_script(remote, "rename", old, plan.new)
         for remaining in reversed(range(_MAX_ATTEMPTS)):
-            values = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
+            values = context.session.store.get_prefixes((*record_prefixes(old, plan.new), key))
             try:
                 return _write(context, {**renamed_records(values, old, plan.new), key: lifted}, values)
             except KvConflictError:  # other applications publish to the same keys
                 if not remaining:
                     raise
     except BaseException:
-        context.report(f"the services of {old} stay stopped until you finish: inv {context.command}")
+        context.session.report(f"the services of {old} stay stopped until you finish: inv {context.command}")
         raise
 
 
 def _read_records(context: VolumeContext, old: str, new: str) -> KvView:
-    return context.kv_store.get_prefixes(record_prefixes(old, new))
+    return context.session.store.get_prefixes(record_prefixes(old, new))
 
 
 def _write(context: VolumeContext, messages: Mapping[str, object], based_on: KvView | None = None) -> None:
@@ -126,7 +126,7 @@ def _write(context: VolumeContext, messages: Mapping[str, object], based_on: KvV
     Raises:
         KvConflictError: A key to write has changed since `based_on` was read. By default, the keys are read now.
     """
-    values = context.kv_store.get_prefixes(messages.keys()) if based_on is None else based_on
-    context.kv_store.transact(
+    values = context.session.store.get_prefixes(messages.keys()) if based_on is None else based_on
+    context.session.store.transact(
         Delete(key) if message is None else Put(key, message, index=values.index(key)) for key, message in messages.items()
     )

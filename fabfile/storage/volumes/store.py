@@ -18,10 +18,11 @@ from ...common.formatting import sanitize_line
 from ...common.refusals import Refusal
 from ...config.model.application import deployed_services, with_undeployed
 from ...config.model.service import Published, Services
-from ...session.consul_client.api import member_liveness, query_first_server
+from ...session.consul_client.api import member_liveness
 from ...session.consul_client.kv import KvStore
 from ...session.consul_client.published_services import read_published_services
-from ...session.ssh.fleet import Fleet, for_each_host
+from ...session.context import Session
+from ...session.ssh.fleet import for_each_host
 from ...session.ssh.remote import Remote
 from .model import (
     AWAITING_RESTORE,
@@ -44,8 +45,8 @@ class PlacementStore:
     Each method uses the first reachable manager, and raises HostError if no manager is reachable.
     """
 
-    def __init__(self, servers: Sequence[Remote]) -> None:
-        self._kv = KvStore(servers)
+    def __init__(self, store: KvStore) -> None:
+        self._kv = store
 
     def all(self) -> dict[str, Placement]:
         """Return all placements by volume name."""
@@ -106,9 +107,9 @@ def placement_conflict(name: str) -> RefusedError:
 
 
 def survey_volumes(
-    fleet: Fleet, services: Services, name: str = "", read_only: bool = False, *, app: str = ""
-) -> tuple[VolumeSurvey, list[Remote]]:
-    """Collect the state of the volumes from Consul and the hosts. Return the survey and the reachable managers.
+    session: Session, services: Services, name: str = "", read_only: bool = False, *, app: str = ""
+) -> tuple[VolumeSurvey, Session]:
+    """Collect the state of the volumes from Consul and the hosts. Return it, and a session with the reachable managers.
 
     Args:
         name: Limit the survey to this volume and those colocated with it, excluding old copies. Empty means all.
@@ -120,8 +121,7 @@ def survey_volumes(
             it is unknown whether the volume is in use. With `read_only`, neither case is an error.
     """
 
-    managers = fleet.select(fleet.cluster.hosts_with_role("manager"))
-    published = read_published_services(managers)
+    published = read_published_services(session.store)
     if published is not None and (unknown := _applications_without_specs(published, name, app)):
         if not read_only:
             problem = f"the application {sanitize_line(min(unknown))} may use a volume, but its specs are missing or corrupt"
@@ -138,15 +138,15 @@ def survey_volumes(
         with parsing_host_data(remote.host.name, "the volume list"):
             return parse_volume_listing(remote.host.name, lines)
 
-    listings, errors = for_each_host(fleet, list_directories)
+    listings, errors = for_each_host(session, list_directories)
     directories = tuple(directory for _, on_host in listings.values() for directory in on_host)
     if published is None:
-        return VolumeSurvey(directories=directories, specs=specs), []
+        return VolumeSurvey(directories=directories, specs=specs), session.via(())
     unreachable = {error.host: error.reason for error in errors}
-    servers = [remote for remote in managers if remote.host.name not in unreachable]
-    placements, alive = PlacementStore(servers).all(), query_first_server(servers, member_liveness)
+    reachable = session.via(remote for remote in session.managers if remote.host.name not in unreachable)
+    placements, alive = PlacementStore(reachable.store).all(), reachable.query(member_liveness)
     known_hosts = {
-        *(host.name for host in fleet.cluster.hosts),
+        *(host.name for host in session.cluster.hosts),
         *(placement.host for placement in placements.values() if placement.host),
     }
     survey = VolumeSurvey(
@@ -156,9 +156,9 @@ def survey_volumes(
         {host: free for host, (free, _) in listings.items()},
         unreachable,
         frozenset(host for host in known_hosts if not alive.get(host)),  # Consul drops members that have been down for days
-        evaluate_standbys(KvStore(servers).get_prefixes((keys.STANDBY, keys.NETWORK_TABLE)), time.time()),
+        evaluate_standbys(reachable.store.get_prefixes((keys.STANDBY, keys.NETWORK_TABLE)), time.time()),
     )
-    return survey, servers
+    return survey, reachable
 
 
 def _applications_without_specs(published: Published, volume: str, app: str) -> set[str]:

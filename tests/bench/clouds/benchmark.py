@@ -10,7 +10,7 @@ from functools import partial
 
 from fabfile.common.errors import HostError, NexusError
 from fabfile.health.primary import promote_manager
-from fabfile.health.queries import fetch_consul_status, manager_remotes
+from fabfile.health.queries import fetch_consul_status
 from fabfile.session.console.inputs import load_inventory
 from fabfile.session.consul_client.api import Consul, member_liveness
 from tests.bench.change import django_site
@@ -103,7 +103,7 @@ class CloudsBench:
     def power_cycle(self, host: str) -> None:
         """Make the host the primary, power it off until no client uses it, and wait for its return."""
         if self._cluster.watcher().lock()[0] != host:
-            promote_manager(self._cluster.fleet, host)
+            promote_manager(self._cluster.session, host)
             time.sleep(AFTER_HANDOVER)
             self.wait_until_steady()
         phase = Phase(f"{host} off (primary{', Raft leader' if self._raft_leader() == host else ''})", Recovery())
@@ -120,7 +120,7 @@ class CloudsBench:
 
     def _power_off(self, host: str, survivors: Collection[str]) -> Recovery:
         watcher = self._cluster.watcher(host)
-        consul, epoch = Consul(self._cluster.fleet[watcher.name]), watcher.lock()[1]
+        consul, epoch = Consul(self._cluster.session[watcher.name]), watcher.lock()[1]
         pending: dict[str, Callable[[], bool]] = {
             "detected": lambda: not member_liveness(consul).get(host),
             "primary": lambda: watcher.lock()[1] > epoch,
@@ -161,7 +161,7 @@ class CloudsBench:
                 self._progress(f"  {name}: {count} of {len(client.samples)} requests failed: {error}")
 
     def _raft_leader(self) -> str:
-        return fetch_consul_status(manager_remotes(self._cluster.fleet)).leader or ""
+        return fetch_consul_status(self._cluster.session.managers).leader or ""
 
     def _zone_serial(self) -> int:
         return int(self._lab.run(public_dns.NODE, f"kdig +short @{DNS_SERVER} {public_dns.ZONE} SOA").split()[2])

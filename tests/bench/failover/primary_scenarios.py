@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from fabfile.common.errors import NexusError
 from fabfile.health.primary import promote_manager
-from fabfile.health.queries import fetch_consul_status, manager_remotes
+from fabfile.health.queries import fetch_consul_status
 from fabfile.lab.compose import NODES
 from tests.bench.failover.expectations import MAIN
 from tests.bench.failover.scenarios import Measurement, Scenario
@@ -76,12 +76,12 @@ FAULTS: Mapping[str, Fault] = {
 
 def move_primary(lab: LabCluster, to_leader: bool) -> None:
     """Hand over the primary role if necessary, so that its host is the Raft leader exactly if `to_leader` is set."""
-    status = fetch_consul_status(manager_remotes(lab.fleet))
+    status = fetch_consul_status(lab.session.managers)
     if status.leader is None:
         raise NexusError("there is no Raft leader")
     candidates = [status.leader] if to_leader else [name for name in lab.managers if name != status.leader]
     if status.services_health.primary not in candidates:
-        promote_manager(lab.fleet, candidates[0])
+        promote_manager(lab.session, candidates[0])
         time.sleep(AFTER_HANDOVER)
 
 

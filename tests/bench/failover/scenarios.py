@@ -136,7 +136,7 @@ def kill_consul(lab: LabCluster) -> Measurement:
     """Kill a worker's Consul agent, and time until the new agent reaches a server and the host is healthy."""
     endpoint = target_endpoint(lab)
     host = endpoint.host
-    watcher, local, before = lab.watcher(), ClusterWatcher(lab.fleet[host]), lab.pids()
+    watcher, local, before = lab.watcher(), ClusterWatcher(lab.session[host]), lab.pids()
     started = time.monotonic()
     try:  # wait for the old agent to exit, or it might still respond
         lab.run(host, 'p=$(systemctl show -P MainPID consul); kill -KILL "$p"; while kill -0 "$p" 2>/dev/null; do :; done')

@@ -14,10 +14,10 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.cluster_flow import prepare_cluster
 from fabfile.deploy.plan.observe import observe_cluster
 from fabfile.session.artifacts.model import Artifact
+from fabfile.session.context import Session
 from fabfile.session.facts.addresses import HostAddress
 from fabfile.session.facts.manifest import Directory, File, Manifest
 from fabfile.session.facts.paths import CONSUL_CONFIG_FILE
-from fabfile.session.ssh.fleet import Fleet
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.targets import Entry, HostFiles
 
@@ -44,8 +44,10 @@ class EndState:
 
 def prepare(cluster: Cluster, work: Path, progress: Progress) -> EndState:
     """Render every host's files and unpack Consul. All hosts must be reachable and have the same architecture."""
-    with Fleet(cluster) as fleet:
-        plan = prepare_cluster(fleet, observe_cluster(fleet, cluster.hosts, progress, read_only=True), cluster.hosts)
+    with Session(cluster) as session:
+        plan = prepare_cluster(
+            session, observe_cluster(session.reporting_to(progress), cluster.hosts, read_only=True), cluster.hosts
+        )
     consul = plan.binaries["consul"]
     if len(consul) != 1:
         raise NexusError(f"the hosts have different architectures: {', '.join(consul)}")

@@ -14,13 +14,14 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.health.history import ELECTED, PrimaryAction, from_first_election, parse_actions
 from fabfile.health.model import evaluate_health
 from fabfile.health.primary import fetch_events
-from fabfile.health.queries import fetch_consul_status, manager_remotes
+from fabfile.health.queries import fetch_consul_status
 from fabfile.lab import demo_services, engine
 from fabfile.lab.compose import NODES, SPARE
 from fabfile.lab.nodes import STATE_DIRECTORY
 from fabfile.lab.power import LabPowerSwitch
 from fabfile.session.consul_client.api import Consul, ConsulApiError
-from fabfile.session.ssh.fleet import Fleet, for_each_host
+from fabfile.session.context import Session
+from fabfile.session.ssh.fleet import for_each_host
 from fabfile.session.ssh.remote import Remote
 from tests.bench.harness.targets import lab_targets
 from tests.bench.harness.tools import WORK
@@ -64,11 +65,11 @@ class LabCluster:
         if docker is None:
             raise NexusError("the lab is not running", "start it: inv lab.up; then inv deploy --hosts all")
         self.cluster, self._power = cluster, LabPowerSwitch(docker)
-        self.fleet = Fleet(cluster)
+        self.session = Session(cluster)
         self._booted: set[str] = set(demo_services.WORKERS)  # hosts on which Docker may not be running yet
 
     def close(self) -> None:
-        for remote in self.fleet:
+        for remote in self.session:
             remote.close()
 
     @property
@@ -77,11 +78,11 @@ class LabCluster:
 
     def watcher(self, *excluded: str) -> ClusterWatcher:
         """Return a watcher on the first manager that is not excluded."""
-        return ClusterWatcher(self.fleet[next(name for name in self.managers if name not in excluded)])
+        return ClusterWatcher(self.session[next(name for name in self.managers if name not in excluded)])
 
     def run(self, host: str, script: str) -> str:
         """Run a shell script as root and return its stdout. Raises HostError if it fails."""
-        result = self.fleet[host].run(["sh", "-c", f"PATH=$PATH:/usr/sbin:/sbin\n{script}"])  # nft is in /usr/sbin
+        result = self.session[host].run(["sh", "-c", f"PATH=$PATH:/usr/sbin:/sbin\n{script}"])  # nft is in /usr/sbin
         if result.code != 0:
             raise HostError(host, f"{script.splitlines()[0]}: {result.stderr.strip() or f'exit code {result.code}'}")
         return result.stdout.decode()
@@ -93,14 +94,14 @@ class LabCluster:
                 self.run(host, script)
                 return
             except HostError:
-                self.fleet[host].reset()
+                self.session[host].reset()
                 if not retries_left:
                     raise
                 time.sleep(1)
 
     def run_on_all(self, hosts: Sequence[str], script: str, undo: bool = False) -> None:
         """Run a script on several hosts in parallel. Raises the first HostError."""
-        remotes = [self.fleet[name] for name in hosts]
+        remotes = [self.session[name] for name in hosts]
         action = self.undo if undo else self.run
         _, errors = for_each_host(remotes, lambda r: action(r.host.name, script))
         if errors:
@@ -111,13 +112,13 @@ class LabCluster:
 
     def power_on(self, host: str) -> None:
         """Start a host without waiting for it to boot. Idempotent."""
-        self.fleet[host].reset()
+        self.session[host].reset()
         self._power.start(host)
         self._booted.add(host)
 
     def pids(self) -> Pids:
         """Return the PIDs of the services on all workers, from systemd. Raises HostError if a worker is unreachable."""
-        pids, errors = for_each_host(self.fleet.select(self.cluster.hosts_with_role("worker")), _pids)
+        pids, errors = for_each_host(self.session.select(self.cluster.hosts_with_role("worker")), _pids)
         if errors:
             raise errors[0]
         return pids
@@ -130,7 +131,7 @@ class LabCluster:
 
     def primary_actions(self) -> tuple[PrimaryAction, ...]:
         """Return the recorded actions of the primaries, oldest first."""
-        return parse_actions(fetch_events(self.fleet, forever=False))
+        return parse_actions(fetch_events(self.session, forever=False))
 
     def wait_until_steady(self, seconds: float) -> None:
         """Wait until `inv status` and autopilot are healthy and all services are ready. Raises NexusError on timeout."""
@@ -150,17 +151,17 @@ class LabCluster:
                 except NexusError as error:
                     return f"{host}: {error.message}"
             self._booted.discard(host)
-        facts, errors = self.fleet.probe()
+        facts, errors = self.session.probe()
         for failure in errors:
-            self.fleet[failure.host].reset()  # reconnect next time: the connection may have died with its host
-        status = fetch_consul_status(manager_remotes(self.fleet))
+            self.session[failure.host].reset()  # reconnect next time: the connection may have died with its host
+        status = fetch_consul_status(self.session.managers)
         health = evaluate_health(self.cluster, facts, errors, status)
         unsettled = [f"{s.name} is not ready" for s in status.services_health.services if not s.is_converged]
         return next(iter([*health.problems, *unsettled]), "") or self._autopilot_problem()
 
     def _autopilot_problem(self) -> str:
         try:
-            Consul(self.fleet[self.managers[0]]).request("GET", "/v1/operator/autopilot/health")
+            Consul(self.session[self.managers[0]]).request("GET", "/v1/operator/autopilot/health")
         except ConsulApiError:  # 429 if unhealthy
             return "a Consul server has not caught up yet"
         except HostError as error:

@@ -15,8 +15,8 @@ from fabfile.chaos.faults import catalog, targets
 from fabfile.chaos.faults.targets import Target
 from fabfile.chaos.runner.drivers import AutoRevertDriver, FaultUnsupportedError
 from fabfile.common.errors import NexusError
+from fabfile.session.context import Session
 from fabfile.session.facts.addresses import HostAddress
-from fabfile.session.ssh.fleet import Fleet
 from fabfile.session.workspace.hosts_file import load_hosts_file
 from tests.e2e.support.instances import instances, run_in_network
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts
@@ -139,17 +139,17 @@ def _check_fault(lab: Lab, host: str, name: str, arguments: dict[str, str], prob
     before, pid = settled_state(lab, host), main_pid(lab, host, unit) if unit else ""
     # The TTL outlasts the waits below, so the undo timer cannot hide a revert that does nothing.
     driver = AutoRevertDriver(secrets.token_hex(6), name, 600)
-    with Fleet(cluster, [cluster.host(host)]) as fleet:
-        driver.arm(fleet[host], args)
+    with Session(cluster, [cluster.host(host)]) as session:
+        driver.arm(session[host], args)
         assert "nexus-fault" in lab.run(host, "systemctl list-timers --all --no-legend")
         try:
-            driver.inject(fleet[host])
+            driver.inject(session[host])
             if probe:
                 lab.eventually(host, probe)
             else:
                 eventually(lambda: main_pid(lab, host, unit) not in (pid, "0"))
         finally:
-            driver.revert(fleet[host])
+            driver.revert(session[host])
     wait_for_state(lab, host, before)
     assert not (probe and succeeds(lab, host, probe))
 
@@ -190,8 +190,8 @@ def test_network_fault_between_instances(services_lab: Lab, name: str, arguments
 
     eventually(responds)
     driver = AutoRevertDriver(secrets.token_hex(6), name, 600)
-    with Fleet(cluster, [cluster.host(client.host)]) as fleet:
-        remote = fleet[client.host]
+    with Session(cluster, [cluster.host(client.host)]) as session:
+        remote = session[client.host]
         driver.arm(remote, catalog.script_arguments(fault, catalog.resolve_arguments(fault, arguments), None, peers))
         try:
             driver.inject(remote)
@@ -208,8 +208,8 @@ def test_faults_unsafe_in_a_container_are_refused(services_lab: Lab) -> None:
     """A container shares its disk and its clock with the machine."""
     cluster, _ = load_hosts_file(str(services_lab.inventory), os.environ, Path.cwd())
     before = settled_state(services_lab, "w1")
-    with Fleet(cluster, [cluster.host("w1")]) as fleet:
+    with Session(cluster, [cluster.host("w1")]) as session:
         for name, args in (("fill-disk", ("20",)), ("skew-clock", ("60",))):
             with pytest.raises(FaultUnsupportedError, match="container"):
-                AutoRevertDriver(secrets.token_hex(6), name, 60).arm(fleet["w1"], args)
+                AutoRevertDriver(secrets.token_hex(6), name, 60).arm(session["w1"], args)
     wait_for_state(services_lab, "w1", before)

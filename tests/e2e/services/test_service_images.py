@@ -9,7 +9,7 @@ from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from fabfile.deploy.delivery.registry_images import query_registry
 from fabfile.lab import demo_services
 from fabfile.session.console.inputs import load_inventory
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from tests.e2e.support.built_images import DOCKERFILE, create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import instance
@@ -272,8 +272,8 @@ def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab)
     assert (without_secret.returncode, "the secret LAB_TOKEN is not set" in without_secret.stderr) == (1, True)
     set_secret(lab, "LAB_TOKEN", TOKEN)
     assert f"boxed: {image} is sha256:" in lab.inv("plan").stdout
-    with Fleet(load_inventory(str(lab.inventory))) as fleet:
-        architectures = query_registry(fleet, WORKERS[0], image).architectures
+    with Session(load_inventory(str(lab.inventory))) as session:
+        architectures = query_registry(session, WORKERS[0], image).architectures
     assert architectures == (lab.run(WORKERS[0], "dpkg --print-architecture").strip(),)
 
     eventually(lambda: is_serving(BOXED))

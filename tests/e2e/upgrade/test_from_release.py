@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
-from fabfile.common.version import PREVIOUS_RELEASE
+from fabfile.common.version import PREVIOUS_VERSION
 from tests.e2e.support.backups import REPOSITORIES, write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import running_instances
@@ -23,7 +23,7 @@ _ROLES = {
     "w2": ["worker"],
     "lb1": ["loadbalancer"],
 }
-OLDER, PREVIOUS = (RELEASE_COMMITS[f"{PREVIOUS_RELEASE[0]}.{PREVIOUS_RELEASE[1] - age}.0"] for age in (1, 0))
+OLDER, PREVIOUS = (RELEASE_COMMITS[f"{PREVIOUS_VERSION[0]}.{PREVIOUS_VERSION[1] - age}.0"] for age in (1, 0))
 _SITE = LoadTarget("127.0.7.6", "web.lab.test")
 
 

@@ -6,14 +6,14 @@ import shutil
 from pathlib import Path
 
 from fabfile.common.version import VERSION
-from fabfile.health.agent_releases import CURRENT_RELEASE
+from fabfile.session.agent_versions import CURRENT_VERSION
 from fabfile.session.facts.paths import AGENT_ZIPAPP
 from tests.e2e.support.backups import write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import ROOT, Lab
 
-_NEXT = f"{CURRENT_RELEASE[0]}.{CURRENT_RELEASE[1] + 1}"
+_NEXT = f"{CURRENT_VERSION[0]}.{CURRENT_VERSION[1] + 1}"
 
 
 def copy_as_next_release(directory: Path) -> Path:
@@ -50,7 +50,13 @@ def test_newer_cluster_is_refused_until_all_hosts_are_rolled_back(baseline: Base
         ["secrets.rotate", "tokens"],
     ):
         assert_refused(lab, "m1, w1", *command)
-    for command in (["service.scale", "idle", "2"], ["host.remove", "w1"], ["snapshot.restore", "latest"]):
+    for command in (
+        ["service.scale", "idle", "2"],
+        ["host.remove", "w1"],
+        ["snapshot.restore", "latest"],
+        ["host.drain", "w1"],
+        ["volume.move", "data", "w1"],
+    ):
         assert_refused(lab, "m1", *command)
     assert (lab.inventory.read_text(), lab.secrets()) == (inventory, secrets)
     assert f"nexus-agents {_NEXT}." in lab.run("w1", f"python3 {AGENT_ZIPAPP} --version")

@@ -7,7 +7,7 @@ import types
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import pytest
 
@@ -18,12 +18,20 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.refusals import refused
+from tests.support.sessions import StubSession
 
 RunCommand = Callable[..., tuple[int, str]]
 
 
-class FakeFleet(types.SimpleNamespace):
-    """A fleet with one manager that uses the real Consul and whose clock reads 60."""
+class FakeSession(StubSession):
+    """A session with one manager that uses the real Consul and whose clock reads 60."""
+
+    def __init__(self, cluster: Cluster, api: Api) -> None:
+        super().__init__(cluster, {})
+        self.api = api
+
+    def probe(self, *_: object) -> NoReturn:
+        raise NotImplementedError("probe")
 
     def select(self, hosts: Any) -> list[Any]:
         clock = types.SimpleNamespace(stdout=b"60\n")
@@ -35,13 +43,13 @@ class FakeFleet(types.SimpleNamespace):
 
 @pytest.fixture
 def run_cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Iterator[RunCommand]:
-    """Yield a function that runs `inv` and returns the exit code and stderr. Its `fleet` is the last fake fleet."""
+    """Yield a function that runs `inv` and returns the exit code and stderr. Its `session` is the last fake session."""
     with real_consul(tmp_path) as consul:
 
         @contextmanager
-        def connect(cluster: Cluster) -> Iterator[Any]:
-            run.fleet = FakeFleet(cluster=cluster, api=Api(consul))  # type: ignore[attr-defined]
-            yield run.fleet  # type: ignore[attr-defined]
+        def connect(cluster: Cluster, **_: bool) -> Iterator[Any]:
+            run.session = FakeSession(cluster=cluster, api=Api(consul))  # type: ignore[attr-defined]
+            yield run.session  # type: ignore[attr-defined]
 
         def run(*args: str) -> tuple[int, str]:
             code = 0
@@ -55,7 +63,7 @@ def run_cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
         monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "state"))
-        monkeypatch.setattr("fabfile.chaos.commands.Fleet", connect)
+        monkeypatch.setattr("fabfile.chaos.commands.Session", connect)
         yield run
 
 
@@ -69,7 +77,7 @@ def test_hold_blocks_drills_until_unhold(run_cli: RunCommand) -> None:
     assert "\x1b" not in stderr
     assert getpass.getuser() in stderr
     with refused(Refusal.DRILLS_ON_HOLD, naming="a launch"):
-        read_cluster_state(run_cli.fleet)  # type: ignore[attr-defined]
+        read_cluster_state(run_cli.session)  # type: ignore[attr-defined]
     assert "previously: drills are on hold" in run_cli("chaos.unhold")[1]
-    with pytest.raises(AttributeError, match="probe"):
-        read_cluster_state(run_cli.fleet)  # type: ignore[attr-defined]
+    with pytest.raises(NotImplementedError, match="probe"):
+        read_cluster_state(run_cli.session)  # type: ignore[attr-defined]

@@ -26,6 +26,7 @@ from nexus_agents.protocol.application_record import ApplicationRecord, Commit
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.lock_client import managers
 from tests.support.samples.plans import parse_application
+from tests.support.sessions import session_of
 from tests.unit.config.test_backups import BOTH, entry
 
 
@@ -38,7 +39,7 @@ class Operator:
         self.servers, self.store = servers, KvStore(servers)
 
     def read(self, app: str) -> ApplicationState:
-        return fetch_application(self.servers, app)
+        return fetch_application(KvStore(self.servers), app)
 
     def plan(self, services: Services) -> ApplicationChange:
         after = desired_application(BOTH, services, ApplicationRecord())
@@ -46,7 +47,7 @@ class Operator:
 
     def apply(self, change: ApplicationChange) -> None:
         with application_lock(self.servers, change.after.name, "deploy", print) as lock:
-            publish_application(Mock(), self.servers, change, lock)
+            publish_application(session_of(self.servers), change, lock)
 
     def deploy(self, services: Services) -> None:
         self.apply(self.plan(services))
@@ -62,7 +63,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 def operator(tmp_path_factory: pytest.TempPathFactory, port: int) -> Operator:
     operator = Operator(managers(tmp_path_factory.mktemp("managers"), port))
     operator.store.delete_prefix(keys.ROOT)
-    publish_repositories(operator.servers, BOTH, now=1)
+    publish_repositories(KvStore(operator.servers), BOTH, now=1)
     return operator
 
 
@@ -132,7 +133,7 @@ def test_removal_leaves_the_other_applications_and_their_backup_policies(operato
         operator.deploy(site(app))
     shop = operator.read("shop")
     operator.apply(ApplicationChange(before=operator.read("blog"), after=ApplicationState(name="blog")))
-    published = fetch_published_services(operator.servers)
+    published = fetch_published_services(KvStore(operator.servers))
     assert published.backups
     assert (operator.read("shop"), list(published.records), list(published.backups.volumes)) == (
         shop,
@@ -150,16 +151,16 @@ def test_lost_routes_are_taken_from_the_load_balancers_only_for_known_services()
 
 def test_earlier_read_neither_overwrites_another_application_nor_outlives_the_lock(operator: Operator) -> None:
     with application_lock(operator.servers, "shop", "deploy", print) as lock:
-        state = read_under_lock(operator.servers, lock)
+        state = read_under_lock(KvStore(operator.servers), lock)
         operator.deploy(site("blog"))
-        publish_application(Mock(), operator.servers, operator.plan(site("shop")), lock, state.values)
+        publish_application(session_of(operator.servers), operator.plan(site("shop")), lock, state.values)
         assert all(operator.read(app).specs for app in ("shop", "blog"))
-        state = read_under_lock(operator.servers, lock)
+        state = read_under_lock(KvStore(operator.servers), lock)
         destroy_session(operator.servers, lock.fence.session)
         with pytest.raises(LockLostError):
-            publish_application(Mock(), operator.servers, operator.plan(site("shop", version=2)), lock, state.values)
+            publish_application(session_of(operator.servers), operator.plan(site("shop", version=2)), lock, state.values)
         with pytest.raises(LockLostError):
-            read_under_lock(operator.servers, lock)
+            read_under_lock(KvStore(operator.servers), lock)
 
 
 def test_recorded_commit_does_not_count_as_another_command(operator: Operator) -> None:
@@ -170,7 +171,7 @@ def test_recorded_commit_does_not_count_as_another_command(operator: Operator) -
     plan = ApplicationPlan(
         build=ApplicationBuild(site("shop")), facts={}, secrets=Mock(), before=before, after=after, steps=()
     )
-    run = Mock(servers=operator.servers, plan=plan)
+    run = Mock(reachable=session_of(operator.servers), plan=plan)
     RecordCommit().apply(run)
     # The delivery has built a lost image again, so the same deploy publishes after all.
     operator.apply(replace(operator.plan(site("shop", version=2)), before=run.plan.before))

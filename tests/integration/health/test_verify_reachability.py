@@ -29,6 +29,7 @@ from tests.support.hosts.loopback_sshd import Sshd, make_remote, sshd
 from tests.support.kv_views import kv_view
 from tests.support.local_servers import free_ports
 from tests.support.samples.cluster import active, bare_facts, make_cluster
+from tests.support.sessions import StubSession
 
 
 @pytest.fixture
@@ -94,7 +95,7 @@ def test_instance_unreachable_from_balancer_names_firewall(
 ) -> None:
     monkeypatch.setattr(verify, "KvStore", routes_store)
     health, remote = cluster_health(tmp_path, open_port), make_remote(server, tmp_path)
-    remotes: Any = {"m1": remote, "w1": make_remote(server, tmp_path)}
+    remotes = StubSession(health.cluster, {"m1": remote, "w1": make_remote(server, tmp_path)})
     monkeypatch.setattr(verify, "endpoints_to_probe", lambda *args: {"m1": tuple(args[2])})
     assert verify.probe_ports(remotes, health) == ([], "1 ports probed from 1 hosts")
     port = free_ports(1)[0]
@@ -112,7 +113,7 @@ def test_managers_are_probed_even_if_instances_cannot_be_listed(tmp_path: Path) 
         calls.append(1)
         return CommandResult(0, b'["", ""]', "")
 
-    remotes: Any = {"w1": SimpleNamespace(host=health.cluster.host("w1"), run=run)}
+    remotes = StubSession(health.cluster, {"w1": SimpleNamespace(host=health.cluster.host("w1"), run=run)})
     without_m1 = replace(health, hosts=(replace(health.hosts[0], reachable=False), health.hosts[1]))
     [problem], _ = verify.probe_ports(remotes, without_m1)
     assert problem.text == "cannot list the passing instances: cluster: no manager is reachable"

@@ -23,7 +23,7 @@ import dacite
 import nexus_agents
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
 from fabfile.config.model.service import Services
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from fabfile.storage.volumes.context import VolumeContext
 from fabfile.storage.volumes.store import survey_volumes
 from nexus_agents.protocol import keys
@@ -148,7 +148,7 @@ class VolumeHosts:
     """The running hosts. `root` contains their directories, and `messages` collects the output for the operator."""
 
     root: Path
-    fleet: Fleet
+    session: Session
     consul: FakeKV
     servers: dict[str, Sshd]
     messages: list[str] = field(default_factory=list)
@@ -169,8 +169,8 @@ class VolumeHosts:
 
     def context(self, name: str = "") -> VolumeContext:
         """Return the context with which a volume command starts."""
-        survey, managers = survey_volumes(self.fleet, Services(), name)
-        return VolumeContext(self.fleet, managers, survey, "volume.test", self.messages.append, Services())
+        survey, reachable = survey_volumes(self.session, Services(), name)
+        return VolumeContext(reachable.reporting_to(self.messages.append), survey, "volume.test", Services())
 
 
 @contextmanager
@@ -193,12 +193,12 @@ def volume_hosts(directory: Path) -> Iterator[VolumeHosts]:
         ssh = SshDefaults(directory / "known_hosts", None, use_config=False)
         cluster = Cluster("c", tuple(hosts), directory / "hosts.yml", directory / "state", "c", ssh=ssh)
         consul = FakeKV()
-        with connect(cluster, consul) as fleet:
-            yield VolumeHosts(directory, fleet, consul, servers)
+        with connect(cluster, consul) as session:
+            yield VolumeHosts(directory, session, consul, servers)
 
 
-def connect(cluster: Cluster, consul: FakeKV) -> Fleet:
+def connect(cluster: Cluster, consul: FakeKV) -> Session:
     """Open new connections to the hosts, with `consul` as the Consul API."""
-    fleet = Fleet(cluster)
-    fleet["m1"].http = consul  # type: ignore[assignment]
-    return fleet
+    session = Session(cluster)
+    session["m1"].http = consul  # type: ignore[assignment]
+    return session

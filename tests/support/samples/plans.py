@@ -22,8 +22,8 @@ from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
 from fabfile.deploy.prepare_application import plan_application
 from fabfile.deploy.steps.publication import Publish
+from fabfile.session.context import Session
 from fabfile.session.facts.model import Facts
-from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.postgres.plan import DatabaseChanges
 from nexus_agents.protocol.application_record import ApplicationRecord
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS
@@ -76,7 +76,7 @@ def published_applications(*applications: Services, cluster: Cluster = CLUSTER) 
 def source_uploads(services: Services, hosts: Iterable[Host], facts: Mapping[str, Facts]) -> dict[str, list[SourceUpload]]:
     """Return the sources that the first deploy of these packed services delivers, by host."""
     plan = plan_delivery(
-        Fleet(replace(CLUSTER, hosts=tuple(hosts))),
+        Session(replace(CLUSTER, hosts=tuple(hosts))),
         facts.keys(),
         facts,
         Published(),

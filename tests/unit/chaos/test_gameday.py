@@ -47,8 +47,8 @@ def run_gameday(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> RunGameday:
         monkeypatch.setattr(chaos_operations, "run_prepared_drill", lambda *_: (pending.pop(0)(), tmp_path))
         monkeypatch.setattr("fabfile.chaos.gameday.wait_until_settled", lambda *_: unsteady)
         cluster = replace(make_cluster(m1="manager"), state=tmp_path)
-        fleet: Any = SimpleNamespace(cluster=cluster, reconnect_count=0)
-        return gameday.run_gameday(fleet, THREE_DRILLS, True)[0]
+        session: Any = SimpleNamespace(cluster=cluster, reconnect_count=0)
+        return gameday.run_gameday(session, THREE_DRILLS, True)[0]
 
     return start
 

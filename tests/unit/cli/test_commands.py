@@ -28,8 +28,8 @@ from fabfile.operations.hosts.commands import membership
 from fabfile.operations.services import commands as services_commands
 from fabfile.session.console.command import command
 from fabfile.session.console.output import print_errors
+from fabfile.session.context import Session
 from fabfile.session.facts.model import Facts, LockFact
-from fabfile.session.ssh.fleet import Fleet
 from tests.support.cli_types import RunCli
 from tests.support.samples.cluster import bare_facts
 from tests.support.samples.plans import application_plan
@@ -131,8 +131,8 @@ def test_invalid_replica_count_is_rejected_without_editing(
 def test_host_missing_from_the_inventory_is_a_host_error(directory: Path) -> None:
     """An instance may still run on a host that was removed from hosts.yml."""
     cluster, _ = parser.parse_inventory(HOSTS, directory / "hosts.yml", state_root=directory, home=directory)
-    with Fleet(cluster) as fleet, pytest.raises(HostError, match=r"^w9: host not found in hosts.yml"):
-        fleet["w9"]
+    with Session(cluster) as session, pytest.raises(HostError, match=r"^w9: host not found in hosts.yml"):
+        session["w9"]
 
 
 @pytest.mark.parametrize("lines", ["-5", "1000000000", "+3", "9" * 5000])
@@ -368,7 +368,7 @@ def test_unlock_reports_which_hosts_it_checked(
     free, held = bare_facts(), bare_facts(lock=LockFact("id", "ann", "deploy", "x:1", 1, 2**40))
 
     def run_unlock(facts: dict[str, Facts], before: list[HostError], after: list[HostError]) -> list[str]:
-        monkeypatch.setattr(Fleet, "probe", lambda _: (facts, before))
+        monkeypatch.setattr(Session, "probe", lambda _: (facts, before))
         monkeypatch.setattr("fabfile.deploy.commands.revoke_cluster_lock", lambda *_: after)
         monkeypatch.setattr("fabfile.deploy.commands.fetch_application_holders", lambda _: [])
         if before or after:

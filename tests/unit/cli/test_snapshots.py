@@ -86,6 +86,10 @@ class Session:
         """Make a function that queries the hosts return `result`."""
         self._monkeypatch.setattr(f"fabfile.{query}", lambda *_: result)
 
+    def stub_survey(self, survey: VolumeSurvey) -> None:
+        """Make the volume commands find `survey`, and no reachable manager."""
+        self._monkeypatch.setattr("fabfile.storage.volumes.commands.survey_volumes", lambda s, *_: (survey, s.via(())))
+
     def _read_output(self) -> str:
         captured = self._capsys.readouterr()
         return re.sub(r"(?m) +$", "", captured.out + captured.err)  # tables pad their last column
@@ -160,10 +164,10 @@ def record_volume_list(session: Session) -> None:
     )
     degraded = replace(healthy, directories=(), free={"w2": 50 * GB}, unreachable={"w1": "no route to host"})
     for case, survey in (("healthy", healthy), ("w1 is unreachable", degraded)):
-        session.stub("storage.volumes.commands.survey_volumes", (survey, []))
+        session.stub_survey(survey)
         session.run("volume.list", case)
     Path("hosts.yml").write_text(Path("hosts.yml").read_text() + "backups: {nearby: {host: m1}}\n")
-    session.stub("storage.volumes.commands.survey_volumes", (replace(healthy, directories=(data,)), []))
+    session.stub_survey(replace(healthy, directories=(data,)))
     session.stub("storage.volumes.commands.fetch_backup_health", backup_health(failing_values(NOW), NOW))
     session.run("volume.list", "backups fail")
 

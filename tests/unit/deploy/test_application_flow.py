@@ -61,15 +61,17 @@ def actions(monkeypatch: pytest.MonkeyPatch) -> Mock:
         finally:
             recorder.unlock()
 
-    monkeypatch.setattr(application_flow, "application_lock", lock)
+    recorder.application_lock = lock
     for name in ("read_under_lock", "is_same_deploy", "application_in", "require_no_orphaned_workers"):
         monkeypatch.setattr(publication, name, Mock())
     return recorder
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Mock:
-    return MagicMock(cluster=replace(CLUSTER, state=tmp_path))
+def session(tmp_path: Path, actions: Mock) -> Mock:
+    session = MagicMock(cluster=replace(CLUSTER, state=tmp_path), application_lock=actions.application_lock)
+    session.via.return_value = session
+    return session
 
 
 def called(actions: Mock) -> list[str]:
@@ -86,30 +88,30 @@ def with_standby(plan: ApplicationPlan) -> ApplicationPlan:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_order_of_a_deploy_that_publishes(actions: Mock, fleet: Mock, fails: bool) -> None:
+def test_order_of_a_deploy_that_publishes(actions: Mock, session: Mock, fails: bool) -> None:
     plan = with_standby(application_plan(SERVICES))
     actions.wait_for_services.side_effect = Exit(code=1) if fails else None
     with pytest.raises(Exit) if fails else nullcontext():
-        application_flow.apply_application(fleet, deploy_plan(None, plan), plan, "deploy", MagicMock())
+        application_flow.apply_application(session, deploy_plan(None, plan), plan, "deploy", MagicMock())
     end = "print_time_before_release forget_repaired_releases prune unlock" if fails else SUCCESS
     assert called(actions) == f"{PUBLICATION} {ROLLOUT} {end}".split()
 
 
-def test_order_of_a_deploy_that_publishes_nothing(actions: Mock, fleet: Mock) -> None:
+def test_order_of_a_deploy_that_publishes_nothing(actions: Mock, session: Mock) -> None:
     plan = with_standby(unchanged_plan())
-    application_flow.apply_application(fleet, deploy_plan(None, plan), plan, "deploy", MagicMock())
+    application_flow.apply_application(session, deploy_plan(None, plan), plan, "deploy", MagicMock())
     assert called(actions) == f"{DELIVERY} apply_standby upload_before_release {ROLLOUT} {SUCCESS}".split()
 
 
-def test_deploy_without_work_takes_no_lock(actions: Mock, fleet: Mock) -> None:
+def test_deploy_without_work_takes_no_lock(actions: Mock, session: Mock) -> None:
     plan = unchanged_plan()
-    application_flow.apply_application(fleet, deploy_plan(None, plan), plan, "deploy", MagicMock(), awaited=["shop_web"])
+    application_flow.apply_application(session, deploy_plan(None, plan), plan, "deploy", MagicMock(), awaited=["shop_web"])
     assert called(actions) == ["wait_for_services", "_wait_for_standby", "wait_for_second_copies"]
 
 
-def test_recovery_ends_with_the_publication(actions: Mock, fleet: Mock) -> None:
+def test_recovery_ends_with_the_publication(actions: Mock, session: Mock) -> None:
     plan = with_standby(application_plan(SERVICES))
-    application_flow.publish_stopped(fleet, deploy_plan(None, plan), plan, "recover", MagicMock())
+    application_flow.publish_stopped(session, deploy_plan(None, plan), plan, "recover", MagicMock())
     assert called(actions) == f"{PUBLICATION} unlock".split()
 
 

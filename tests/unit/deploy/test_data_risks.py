@@ -13,6 +13,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Services
 from fabfile.deploy.data_risks import host_rollback_risks, refuse_unplanned_risks
 from fabfile.deploy.plan.diff import diff_host
+from fabfile.session.consul_client.kv import KvStore
 from fabfile.storage.volumes.risk_review import accept_risks, show_risks
 from fabfile.storage.volumes.risks import DataRisk, RiskKind
 from tests.support.refusals import refused
@@ -62,7 +63,7 @@ def test_no_prompt_with_yes_or_in_other_commands(type_in: Keyboard, named: list[
 
 def test_nothing_is_published_unchecked() -> None:
     with refused(Refusal.NO_LEADER):
-        refuse_unplanned_risks([], deploy_plan(application=application_plan(Services())))
+        refuse_unplanned_risks(KvStore([]), deploy_plan(application=application_plan(Services())))
 
 
 @pytest.mark.parametrize("host", ["m1", "w1", "lb1"])

@@ -14,8 +14,8 @@ from fabfile.config.model.service import Published
 from fabfile.deploy.operations import DeployRequest, prepare_deploy, unknown_state_warnings
 from fabfile.deploy.plan.model import Observation
 from fabfile.deploy.views import service_lines
+from fabfile.session.context import Session
 from fabfile.session.facts.paths import IDENTITY_FILE
-from fabfile.session.ssh.fleet import Fleet
 from fabfile.session.workspace.state import REPLICATED_FILE
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
@@ -25,9 +25,9 @@ from tests.support.samples.plans import application_plan, cluster_plan, deploy_p
 def plan_without(monkeypatch: pytest.MonkeyPatch, *down: str) -> None:
     """Plan like `inv plan` with an unchanged hosts.yml, which requires no particular host."""
     facts = {host.name: bare_facts() for host in CLUSTER.hosts if host.name not in down}
-    monkeypatch.setattr(Fleet, "probe", lambda *_, **__: (facts, [HostError(name, "is down") for name in down]))
-    with Fleet(CLUSTER) as fleet:
-        prepare_deploy(fleet, DeployRequest(command="deploy", required_hosts=()), read_only=True)
+    monkeypatch.setattr(Session, "probe", lambda *_, **__: (facts, [HostError(name, "is down") for name in down]))
+    with Session(CLUSTER) as session:
+        prepare_deploy(session, DeployRequest(command="deploy", required_hosts=()), read_only=True)
 
 
 def test_plan_reports_a_skipped_host(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
@@ -49,12 +49,12 @@ def test_plan_warns_only_if_the_services_of_a_deployed_cluster_are_unknown() -> 
 
 def test_renamed_cluster_is_reported_instead_of_its_unset_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     facts = {"m1": bare_facts(files={IDENTITY_FILE: Mock(content=b'{"cluster": "former", "id": "ab"}')})}
-    monkeypatch.setattr(Fleet, "probe", lambda *_, **__: (facts, []))
+    monkeypatch.setattr(Session, "probe", lambda *_, **__: (facts, []))
     (tmp_path / "former").mkdir()
     (tmp_path / "former" / REPLICATED_FILE).touch()
     services = parse_application("", web={"command": "a", "secrets": ["TOKEN"]})
-    with Fleet(replace(CLUSTER, state=tmp_path / "state")) as fleet, refused(Refusal.OTHER_CLUSTER, naming="former"):
-        prepare_deploy(fleet, DeployRequest(command="deploy", services=services), read_only=True)
+    with Session(replace(CLUSTER, state=tmp_path / "state")) as session, refused(Refusal.OTHER_CLUSTER, naming="former"):
+        prepare_deploy(session, DeployRequest(command="deploy", services=services), read_only=True)
 
 
 @pytest.mark.parametrize(("deployed", "line"), [((), "+ web"), (("m1",), "? web")])

@@ -29,8 +29,9 @@ from fabfile.deploy.previous_versions import (
 from fabfile.operations.services import changes
 from fabfile.session.consul_client import api
 from fabfile.session.consul_client.api import Consul, ConsulApiError
-from fabfile.session.consul_client.kv import CheckSession
+from fabfile.session.consul_client.kv import CheckSession, KvStore
 from fabfile.session.consul_client.published_services import fetch_published_services
+from fabfile.session.context import Session
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -38,6 +39,7 @@ from nexus_agents.protocol.spec import CheckKind, DesiredServices, HealthCheck, 
 from tests.support.consul.kv_entries import entry, to_api
 from tests.support.messages import make_instance_report
 from tests.support.refusals import refused
+from tests.support.sessions import session_of
 
 OLD = Service(
     name="web",
@@ -91,7 +93,7 @@ class FakeConsul(Consul):
     def deploy(self, *services: Service, status: str = "passing") -> None:
         """Publish the services and run them with the given health check status."""
         configured = Services(services, Path("/ops/services.yml"))
-        save_previous_versions([self], {s.name: s.spec() for s in configured})  # type: ignore[list-item]
+        save_previous_versions(session_of([self]), {s.name: s.spec() for s in configured})  # type: ignore[list-item]
         for key, value in {
             keys.DESIRED_SERVICES: desired_services(configured),
             keys.ROUTES: desired_routes(configured),
@@ -119,15 +121,15 @@ def store(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(api, "Consul", lambda remote: remote)
     store: Any = FakeConsul()
     store.host = type("Host", (), {"name": "m1"})()  # a Remote has a Host here, not a name
-    monkeypatch.setattr(changes, "manager_remotes", lambda fleet: [fleet])
-    monkeypatch.setattr(changes, "application_lock", lambda *_: nullcontext(Mock(fence=CheckSession("lock", "session"))))
-    monkeypatch.setattr(changes, "refuse_newer", lambda _: None)
+    monkeypatch.setattr(Session, "application_lock", lambda *_: nullcontext(Mock(fence=CheckSession("lock", "session"))))
     return store
 
 
 def roll_back(store: Any, planned: ServiceRollback) -> None:
     before = planned.application
-    changes.publish_service(store, planned.service, before, before.with_spec(planned.spec), "rollback", planned.writes)
+    changes.publish_service(
+        session_of([store]), planned.service, before, before.with_spec(planned.spec), "rollback", planned.writes
+    )
 
 
 def test_rollback_restores_previous_version_and_is_reversible(store: Any) -> None:
@@ -138,7 +140,7 @@ def test_rollback_restores_previous_version_and_is_reversible(store: Any) -> Non
     planned = plan_service_rollback(store, "web")
     assert planned.changed_keys == ("env",)
     roll_back(store, planned)
-    published = fetch_published_services([store])
+    published = fetch_published_services(KvStore([store]))
     store.run()
     assert {name: spec.env for name, spec in published.services.items()} == {"web": {"A": "1"}, "api": {"A": "1"}}
     configured = Services((NEW, other), Path("/ops/services.yml"))
@@ -187,14 +189,14 @@ def test_rollback_does_not_drop_unreadable_service(store: Any) -> None:
 
 def test_can_roll_back_only_to_an_older_usable_version(store: Any) -> None:
     store.deploy(OLD)
-    assert not can_roll_back([store], "web")
+    assert not can_roll_back(session_of([store]), "web")
     store.deploy(replace(NEW, networks=("other",)), status="critical")
-    assert not can_roll_back([store], "web")
+    assert not can_roll_back(session_of([store]), "web")
     store.deploy(NEW, status="critical")
-    assert can_roll_back([store], "web")
-    assert not can_roll_back([], "web")
+    assert can_roll_back(session_of([store]), "web")
+    assert not can_roll_back(session_of([]), "web")
     roll_back(store, plan_service_rollback(store, "web"))
-    assert not can_roll_back([store], "web")
+    assert not can_roll_back(session_of([store]), "web")
 
 
 def test_service_that_is_added_again_has_no_previous_version(store: Any) -> None:
@@ -241,7 +243,7 @@ def test_rollback_of_only_secret_values_is_refused(store: Any) -> None:
 def test_retry_applies_only_to_the_failed_revision(store: Any, revision: str, state: str) -> None:
     store.deploy(OLD)
     deploy_reverted(store, NEW)
-    retry_rollouts([store], {"web": revision})
+    retry_rollouts(KvStore([store]), {"web": revision})
     record = decode(Rollout, store.values[keys.ROLLOUTS.of("web")][1])
     assert (record.state, record.previous.revision) == (state, OLD.revision)
 

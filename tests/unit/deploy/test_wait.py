@@ -370,8 +370,8 @@ def test_pruning_during_the_watch_neither_ends_the_wait_nor_delays_a_new_passwor
 
     monkeypatch.setattr(waiting, "wait_for_services", wait_until_long_after_the_watch)
     monkeypatch.setattr(waiting, "prune", prune := Mock(side_effect=HostError("m1", "no leader")))
-    fleet = Mock(cluster=replace(SIX_HOSTS, state=tmp_path))
-    run = Run(fleet=fleet, deploy=Mock(), plan=MagicMock(), progress=Mock(), prunes_early=True)
+    session = Mock(cluster=replace(SIX_HOSTS, state=tmp_path))
+    run = Run(session=session, deploy=Mock(), plan=MagicMock(), progress=Mock(), prunes_early=True)
     PrepareDatabases(password_changes=password_changes).apply(run)
     waiting.AwaitServices().apply(run)
     assert (prune.called, run.readings.read_at) == (not password_changes, 0.0)

@@ -277,7 +277,7 @@ def test_acl_drift_is_a_problem() -> None:
 def test_policies_of_another_release_are_a_note_but_a_missing_token_is_a_problem() -> None:
     consul = replace(HEALTHY, acl_drift=("~ policy nexus-balancer-lb1", "+ token worker/w1"))
     assert len(evaluate(consul).problems) == 2
-    health = evaluate(replace(consul, other_release="0.4"))
+    health = evaluate(replace(consul, other_version="0.4"))
     [problem], [note] = health.problems, health.notes
     assert "worker/w1" in problem
     assert "0.4" in note

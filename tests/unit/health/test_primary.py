@@ -11,15 +11,17 @@ from fabfile.health import primary
 from fabfile.health.services import ServicesHealth
 from fabfile.session.ssh.consul_http import HttpResponse
 from nexus_agents.protocol.view import KvEntry, KvView
+from tests.support.sessions import session_of
 
 
 def promote(monkeypatch: pytest.MonkeyPatch, *terms: tuple[str, int]) -> int:
     """Promote m3 and return its epoch. `terms` has the primary and the epoch before and after each request."""
     healths = [ServicesHealth(primary=host, epoch=epoch) for host, epoch in terms]
     monkeypatch.setattr(primary, "_consul_with_leader", Mock())
-    monkeypatch.setattr(primary, "KvStore", lambda _: Mock(get=KvEntry, watch_prefix=lambda _: [KvView()]))
+    store = Mock(get=KvEntry, watch_prefix=lambda _: [KvView()])
+    monkeypatch.setattr(primary, "KvStore", lambda _: store)
     monkeypatch.setattr(primary, "fetch_services_health", Mock(side_effect=healths))
-    return primary.promote_manager(MagicMock(), "m3")[0]
+    return primary.promote_manager(MagicMock(store=store), "m3")[0]
 
 
 def test_request_is_repeated_after_a_lost_election(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -40,5 +42,5 @@ def test_events_come_from_another_manager_if_a_returned_one_fails() -> None:
 
         return Mock(token=None, is_disconnected=False, http=Mock(request=respond))
 
-    fleet = Mock(select=lambda _: [manager(500, b"rpc error making call: EOF"), manager(404, b"")])
-    assert list(primary.fetch_events(fleet, forever=False)) == []
+    session = session_of([manager(500, b"rpc error making call: EOF"), manager(404, b"")])
+    assert list(primary.fetch_events(session, forever=False)) == []

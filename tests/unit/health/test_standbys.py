@@ -52,9 +52,9 @@ def test_writes_are_protected_once_the_table_holds_responses(barrier: Barrier | 
 def test_old_load_balancer_protects_nothing(
     monkeypatch: pytest.MonkeyPatch, release: tuple[int, int], is_protected: bool
 ) -> None:
-    monkeypatch.setattr(queries, "fetch_releases", lambda hosts: {host.name: release for host in hosts})
-    fleet: Any = SimpleNamespace(cluster=CLUSTER, select=list)
-    [standby] = queries.check_balancers(fleet, [evaluate(Barrier(host="w1"))], ())
+    monkeypatch.setattr(queries, "fetch_versions", lambda hosts: {host.name: release for host in hosts})
+    session: Any = SimpleNamespace(cluster=CLUSTER, select=list)
+    [standby] = queries.check_balancers(session, [evaluate(Barrier(host="w1"))], ())
     assert (standby.protects_writes, "lb1" in "".join(protection_notes([standby]))) == (is_protected, not is_protected)
 
 

@@ -68,8 +68,8 @@ def run_checks(*reachable: str) -> dict[str, CheckResult]:
 def status_check(kind: ProblemKind, consul: ConsulStatus | None = None, **facts: Facts) -> CheckResult:
     """Return the result of the check for `kind`. All hosts are reachable, and the probes do not run."""
     health = evaluate_health(CLUSTER, {h.name: bare_facts() for h in CLUSTER.hosts} | facts, {}, consul or ConsulStatus())
-    no_fleet: Any = None
-    return next(check for check in verify.run_checks(no_fleet, health) if check.name == kind.value.description)
+    no_session: Any = None
+    return next(check for check in verify.run_checks(no_session, health) if check.name == kind.value.description)
 
 
 def test_every_check_fails_with_reason_if_no_host_is_reachable() -> None:

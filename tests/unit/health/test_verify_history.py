@@ -16,7 +16,7 @@ from fabfile.health import commands as health_commands
 from fabfile.health import verify
 from fabfile.health.history import ELECTED, LeadershipTerm, PrimaryAction, Trace
 from fabfile.health.verify import fetch_trace, history_checks
-from fabfile.session.ssh import fleet
+from fabfile.session.context import Session
 from fabfile.session.ssh.execute import CommandResult
 from tests.support.kv_views import logged_event
 from tests.support.samples.cluster import make_cluster
@@ -41,8 +41,8 @@ def fetch_fake_trace(monkeypatch: pytest.MonkeyPatch, *events: dict[str, Any], u
     monkeypatch.setattr(verify, "fetch_events", lambda *_, **__: (logged_event(7, json.dumps(event)) for event in events))
     monkeypatch.setattr(verify, "time", SimpleNamespace(time=lambda: 100.0))
     managers = [FakeManager(host=h, unreachable=h.name == unreachable) for h in CLUSTER.hosts_with_role("manager")]
-    fleet: Any = SimpleNamespace(cluster=CLUSTER, select=lambda _: managers)
-    return fetch_trace(fleet)
+    session: Any = SimpleNamespace(cluster=CLUSTER, managers=managers)
+    return fetch_trace(session)
 
 
 def test_trace_combines_consul_events_and_term_logs(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,9 +84,9 @@ def test_command_exits_1_if_guarantee_is_violated(
     monkeypatch.setattr("fabfile.health.commands.require_state_present", lambda _: None)
     monkeypatch.setattr(health_commands, "load_inventory", lambda _: CLUSTER)
     monkeypatch.setattr("fabfile.health.commands.fetch_trace", lambda _: trace)
-    monkeypatch.setattr(fleet.Fleet, "__init__", lambda *_: None)
-    monkeypatch.setattr(fleet.Fleet, "__exit__", lambda *_: None)
-    monkeypatch.setattr(fleet.Fleet, "__enter__", lambda self: self)
+    monkeypatch.setattr(Session, "__init__", lambda *_: None)
+    monkeypatch.setattr(Session, "__exit__", lambda *_: None)
+    monkeypatch.setattr(Session, "__enter__", lambda self: self)
     monkeypatch.setenv("COLUMNS", "80")
     if forged:
         with pytest.raises(Exit) as raised:

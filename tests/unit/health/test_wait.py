@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from fabfile.common.errors import HostError
-from fabfile.health import queries, wait
+from fabfile.health import wait
 from fabfile.health.network import NetworkHealth
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.health.wait import wait_until_converged
@@ -44,7 +44,6 @@ def run_wait(
         now[0] += pause
 
     monkeypatch.setattr(wait, "time", Mock(monotonic=lambda: now[0], sleep=sleep))
-    monkeypatch.setattr(queries, "manager_remotes", lambda _: [])
 
     def fetch(_: object) -> ServicesHealth:
         state = states[max(s for s in states if s <= now[0])]
@@ -53,8 +52,8 @@ def run_wait(
         return health(state) if isinstance(state, str) else state
 
     monkeypatch.setattr(wait, "fetch_services_health", fetch)
-    fleet = Mock(path=Path())
-    return wait_until_converged(fleet, None, seconds, messages.append, lambda _: True), now[0], messages
+    session = Mock(path=Path())
+    return wait_until_converged(session, None, seconds, messages.append, lambda _: True), now[0], messages
 
 
 def test_image_pull_does_not_count_toward_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -150,7 +149,6 @@ def test_timeout_restarts_when_another_instance_becomes_ready(
         return ServicesHealth((ServiceHealth("web", 4, instances),))
 
     monkeypatch.setattr(wait, "time", Mock(monotonic=lambda: now[0], sleep=sleep))
-    monkeypatch.setattr(queries, "manager_remotes", lambda _: [])
     monkeypatch.setattr(wait, "fetch_services_health", fetch)
     assert wait_until_converged(Mock(), None, 60, lambda _: None, lambda _: True) is converges
 

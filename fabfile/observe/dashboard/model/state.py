@@ -127,7 +127,7 @@ def current_diagnostics(state: DashboardState, now: float) -> Diagnostics | None
     errors = {h.host.name: h.error for h in diagnostics.health.hosts if h.host.name not in facts} | unreachable
     status = state.consul or diagnostics.health.consul
     checked = diagnostics.health  # only the full check reads the ACLs
-    status = replace(status, acl_drift=checked.consul.acl_drift, other_release=checked.consul.other_release)
+    status = replace(status, acl_drift=checked.consul.acl_drift, other_version=checked.consul.other_version)
     vitals = {name: r.vitals.with_full_scan(diagnostics.vitals.get(name)) for name, r in readings.items() if r.vitals}
     clocks = {name: r.clock for name, r in readings.items() if r.clock}
     health = evaluate_health(state.cluster, facts, [HostError(name, why) for name, why in errors.items()], status)

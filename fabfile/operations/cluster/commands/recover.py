@@ -14,14 +14,13 @@ from ....common.errors import InputError, RefusedError, after_changes
 from ....common.refusals import Refusal
 from ....config.model.application import ApplicationState, list_applications
 from ....config.model.cluster import Cluster
-from ....health.queries import manager_remotes
 from ....session.console.command import command
 from ....session.console.inputs import load_inventory, load_with_services, require_hosts_file
 from ....session.console.options import parse_comma_list
 from ....session.console.output import confirm, print_json, print_message, print_table, print_warnings
 from ....session.consul_client.ownership import read_ownership
 from ....session.consul_client.published_services import fetch_published_services
-from ....session.ssh.fleet import Fleet
+from ....session.context import Session
 from ....session.state.cache import read_cached_state
 from ....session.state.discovery import find_entry_points, find_superseded_state
 from ....session.state.recovery import load_newest_state
@@ -105,8 +104,8 @@ def _commit_of(application: ApplicationState) -> str:
 
 def _report_next_steps(cluster: Cluster) -> list[ApplicationState]:
     """Print and return the applications that are still stopped."""
-    with Fleet(cluster) as fleet:
-        published, ownership = fetch_published_services(manager_remotes(fleet)), read_ownership(manager_remotes(fleet))
+    with Session(cluster) as session:
+        published, ownership = fetch_published_services(session.store), read_ownership(session.store)
     stopped = {name for name, stop in published.stops.items() if stop.for_recovery}
     if remaining := [app for app in list_applications(published) if stopped & app.specs.keys()]:
         environments = (app.record.environment if app.record else "" for app in remaining)

@@ -31,14 +31,13 @@ from ....config.model.service import Services
 from ....config.services.keys.secrets import MAX_SECRET_FILE_BYTES, decode_secret
 from ....config.yaml.schema import with_suggestion
 from ....config.yaml.validators import validate_variable_name
-from ....deploy.agent_versions import refuse_newer
 from ....deploy.data_risks import refuse_pending_risks
 from ....deploy.operations import DeployRequest, run_deploy
 from ....session.console.audit_hooks import record_change_start
 from ....session.console.command import command
 from ....session.console.inputs import load_inventory, require_hosts_file
 from ....session.console.output import confirm, print_json, print_message, print_table, print_warnings
-from ....session.ssh.fleet import Fleet
+from ....session.context import Session
 from ....session.state.cache import read_cached_state
 from ....session.state.operations import ClusterVault, push_history, require_current_state
 from ....session.state.recovery import describe_recovery, download_state, read_recovery_key
@@ -77,10 +76,10 @@ def rotate(
     cluster = load_inventory(inventory_)
     # The deploy checks these again, but a failure there would leave the rotation half finished.
     require_secrets(cluster, Services())
-    with Fleet(cluster) as fleet:
+    with Session(cluster) as session:
         require_current_state(cluster)
-        refuse_newer(fleet)
-        refuse_pending_risks(fleet)
+        session.check_versions(session)
+        refuse_pending_risks(session)
     if kind == "tokens":
         print_message(
             "This also deletes every ACL token and auth method that Nexus Ops did not create. `inv doctor` lists them."
@@ -174,10 +173,15 @@ def import_(
     print_message(f"imported the secrets of {cluster.name} to {display_path(cluster.state)}")
 
 
+def _open_for_change(cluster: Cluster) -> Session:
+    """Return a session with the managers. Secrets can be set before the first deploy, when there are no agents to check."""
+    return Session(cluster, cluster.hosts_with_role("manager"), changes=read_cached_state(cluster.state) is not None)
+
+
 @contextmanager
 def _audited_change(cluster: Cluster, description: str) -> Iterator[None]:
-    """Record a change in the audit log, which is written over a fleet's connections."""
-    with Fleet(cluster, cluster.hosts_with_role("manager")):
+    """Record a change in the audit log, which is written over a session's connections."""
+    with _open_for_change(cluster):
         record_change_start(description)
         yield
 
@@ -301,7 +305,7 @@ def unset(
     project = load_project_secrets(cluster, env)
     if previous:
         owners = _previous_values(cluster, name, project.owners(name))
-        with Fleet(cluster, cluster.hosts_with_role("manager")):  # for the audit log
+        with _open_for_change(cluster):  # for the audit log
             confirm(f"Permanently delete the previous value of {project.label(name)}?", yes)
             for owner in owners:
                 delete_secrets(cluster, [name], owner, only_previous=True, vault=ClusterVault(cluster))

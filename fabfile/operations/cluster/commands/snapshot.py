@@ -23,7 +23,6 @@ from ....config.model.cluster import Cluster
 from ....config.model.secrets import Secrets
 from ....config.model.service import Published
 from ....config.yaml.schema import with_suggestion
-from ....deploy.agent_versions import refuse_newer
 from ....deploy.data_risks import fetch_restore_risks, refuse_undeployed_edits
 from ....deploy.delivery.plan import unavailable_warnings
 from ....deploy.plan.observe import fetch_published
@@ -42,8 +41,9 @@ from ....session.consul_client.published_backups import restart_schedules
 from ....session.consul_client.published_services import read_published_services
 from ....session.consul_client.snapshot_format import Snapshot, parse_snapshot
 from ....session.consul_client.snapshots import SavedSnapshot
+from ....session.context import Session
 from ....session.facts.paths import IDENTITY_FILE
-from ....session.ssh.fleet import Fleet, for_each_host
+from ....session.ssh.fleet import for_each_host
 from ....session.ssh.remote import Remote
 from ....session.state.operations import push_history, require_current_state
 from ....session.workspace.state import StateDirectory
@@ -60,8 +60,8 @@ PRIMARY_TIMEOUT = 60.0  # seconds to wait for a primary after a restore
 
 
 @contextmanager
-def _connect_managers(cluster: Cluster) -> Iterator[tuple[Fleet, list[Remote], Secrets]]:
-    """Yield the fleet, the reachable managers and the cluster's secrets. Print a warning for each unreachable manager."""
+def _connect_managers(cluster: Cluster) -> Iterator[tuple[Session, Secrets]]:
+    """Yield a session with the reachable managers, and the cluster's secrets. Warn about each unreachable manager."""
     secrets = Vault(cluster.state).load()
     if secrets is None:
         raise RefusedError(
@@ -69,11 +69,11 @@ def _connect_managers(cluster: Cluster) -> Iterator[tuple[Fleet, list[Remote], S
             "no secrets for this cluster on this machine",
             "inv secrets.import FILE; for a new cluster: inv deploy",
         )
-    with Fleet(cluster) as fleet:
-        reachable, errors = for_each_host(fleet.select(cluster.hosts_with_role("manager")), lambda remote: remote.open())
+    with Session(cluster) as session:
+        reachable, errors = for_each_host(session.managers, lambda remote: remote.open())
         for error in errors:
             print_message(f"warning: {error.message}")
-        yield fleet, [fleet[name] for name in reachable], secrets
+        yield session.via(session[name] for name in reachable), secrets
 
 
 def _new_output_path(name: str) -> Path:
@@ -87,8 +87,8 @@ def _new_output_path(name: str) -> Path:
 def save(c: Context, file: str, inventory_: str = "", debug: bool = False) -> None:
     """Save a snapshot of the cluster state (services, keys, tokens) to an encrypted local file."""
     cluster, path = load_inventory(inventory_), _new_output_path(file)
-    with _connect_managers(cluster) as (_, managers, secrets):
-        encrypted = snapshots.encrypt_snapshot(secrets, snapshots.take_snapshot(managers))
+    with _connect_managers(cluster) as (session, secrets):
+        encrypted = snapshots.encrypt_snapshot(secrets, snapshots.take_snapshot(session.managers))
     write_atomically(path, encrypted)
     print_message(
         f"{file}: {format_bytes(len(encrypted))}. Only the secrets of {cluster.name} can decrypt it: back them up too "
@@ -100,10 +100,10 @@ def save(c: Context, file: str, inventory_: str = "", debug: bool = False) -> No
 def list_(c: Context, json: bool = False, inventory_: str = "", debug: bool = False) -> None:
     """List the snapshots on the managers, in the backup repositories and on this machine, newest first."""
     cluster = load_inventory(inventory_)
-    with _connect_managers(cluster) as (_, managers, _secrets):
-        remote_snapshots, errors = snapshots.list_remote_snapshots(managers)
-        if cluster.backups and managers:
-            remote_snapshots += _list_repositories(managers[0], complete=json)
+    with _connect_managers(cluster) as (session, _secrets):
+        remote_snapshots, errors = snapshots.list_remote_snapshots(session.managers)
+        if cluster.backups and session.managers:
+            remote_snapshots += _list_repositories(session.managers[0], complete=json)
     for error in errors:
         print_message(f"warning: {error.message}")
     rows = dict[str, list[SavedSnapshot]]()
@@ -161,8 +161,8 @@ def _list_repositories(manager: Remote, *, complete: bool) -> list[SavedSnapshot
 def get(c: Context, name: str, file: str, inventory_: str = "", debug: bool = False) -> None:
     """Download a stored snapshot to an encrypted local file."""
     cluster, path = load_inventory(inventory_), _new_output_path(file)
-    with _connect_managers(cluster) as (_, managers, secrets):
-        write_atomically(path, _fetch_snapshot(cluster, managers, secrets, name))
+    with _connect_managers(cluster) as (session, secrets):
+        write_atomically(path, _fetch_snapshot(cluster, session.managers, secrets, name))
     print_message(f"{file}: {name}. Only the secrets of {cluster.name} can decrypt it")
 
 
@@ -200,30 +200,32 @@ def restore(
     cluster = load_inventory(inventory_)
     require_current_state(cluster)  # with outdated secrets, the ACL sync would delete newer hosts' tokens
     refuse_undeployed_edits(cluster)
-    with _connect_managers(cluster) as (fleet, managers, secrets):
-        refuse_newer(managers)  # a restore also writes this release's ACL policies
+    with _connect_managers(cluster) as (session, secrets):
+        session.check_versions()  # a restore also writes this version's ACL policies
         old = None
         if snapshot != NO_SNAPSHOT:
             path = Path(snapshot).expanduser()
-            content = path.read_bytes() if path.is_file() else _fetch_snapshot(cluster, managers, secrets, snapshot)
+            content = path.read_bytes() if path.is_file() else _fetch_snapshot(cluster, session.managers, secrets, snapshot)
             old = snapshots.open_own_snapshot(secrets, content, snapshot)
-        current = parse_snapshot(snapshots.take_snapshot(managers))
+        current = parse_snapshot(snapshots.take_snapshot(session.managers))
         _show_restore_plan(cluster, current, old, snapshot)
-        risks = fetch_restore_risks(managers, cluster, with_present_layouts(current.values, old.values) if old else KvView())
+        risks = fetch_restore_risks(
+            session.store, cluster, with_present_layouts(current.values, old.values) if old else KvView()
+        )
         show_risks(risks)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         confirm_by_name(f"Restore cluster {cluster.name}{describe_accepted(risks)}?", cluster.name, yes)
-        with lock.cluster_lock(managers, f"snapshot.restore {snapshot}", print_message, wait=lock.Wait.NEVER):
-            safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
+        with session.cluster_lock(session.managers, f"snapshot.restore {snapshot}", wait=lock.Wait.NEVER):
+            safety_snapshot = restore_snapshot(session, old, secrets)
             print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
-            needs_deploy = _supply_restored_versions(fleet, managers, secrets)
-        ownership = read_ownership(managers)
+            needs_deploy = _supply_restored_versions(session, secrets)
+        ownership = read_ownership(session.store)
         for problem in ownership_problems(cluster, ownership):
             print_message(f"warning: {problem.line}")
             print_message("hint: unless this is a rehearsal, finish the recovery with inv takeover")
-        missing = volumes_to_restore(fleet, managers)
+        missing = volumes_to_restore(session)
         has_further_steps = missing or (needs_deploy and not ownership.is_owner)
-        _wait_for_recovery(fleet, managers, services=not has_further_steps)
+        _wait_for_recovery(session, services=not has_further_steps)
     StateDirectory(cluster.state).save_verified_at(time.time())  # `verify` should ignore errors logged during the restore
     push_history(cluster)
     if missing and needs_deploy:
@@ -237,8 +239,9 @@ def restore(
 def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Let a recovered cluster write backups and DNS records in place of the original. Do not run it in a rehearsal."""
     cluster = load_inventory(inventory_)
-    with _connect_managers(cluster) as (_, managers, secrets):
-        current = read_ownership(managers)
+    with _connect_managers(cluster) as (session, secrets):
+        session.check_versions()
+        current = read_ownership(session.store)
         if current.is_owner:
             print_message(f"nothing changed: {cluster.name} already owns its repositories and DNS records")
             return
@@ -251,24 +254,24 @@ def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = 
         confirm_by_name(f"Take over as cluster {cluster.name}?", cluster.name, yes)
         generation = max(int(time.time()), current.generation + 1)
         owner = Ownership(cluster=cluster_fingerprint(secrets), state=OwnershipState.OWNER, generation=generation)
-        with lock.cluster_lock(managers, "takeover", print_message):
-            restart_schedules(managers, round(time.time()))
-            write_ownership(managers, owner)
+        with session.cluster_lock(session.managers, "takeover"):
+            restart_schedules(session.store, round(time.time()))
+            write_ownership(session.store, owner)
     print_message(f"{cluster.name} has taken over; keep the old hosts off")
     print_message("next: inv status")
 
 
-def _supply_restored_versions(fleet: Fleet, managers: list[Remote], secrets: Secrets) -> bool:
+def _supply_restored_versions(session: Session, secrets: Secrets) -> bool:
     """Give the hosts what the restored versions need, and return whether only a deploy can provide some of it."""
-    facts = {name: fact for name, fact in fleet.probe()[0].items() if IDENTITY_FILE in fact.files}
+    facts = {name: fact for name, fact in session.probe()[0].items() if IDENTITY_FILE in fact.files}
     progress = create_progress()
     try:
         supply = plan_published_supply(
-            fleet, [fleet.cluster.host(n) for n in facts], facts, fetch_published(managers), secrets
+            session, [session.cluster.host(n) for n in facts], facts, fetch_published(session.store), secrets
         )
         print_warnings(unavailable_warnings(supply.artifacts.unavailable))
         with progress.running():
-            supply_hosts(fleet, managers, supply, secrets, progress)
+            supply_hosts(session, supply, secrets, progress)
     except (HostError, InputError) as error:
         print_message(f"warning: some hosts cannot run the restored services yet: {error}")
         return False
@@ -299,17 +302,17 @@ def _format_age(seconds: float) -> str:
     return pluralize(max(0, int(seconds)), "second")
 
 
-def _wait_for_recovery(fleet: Fleet, managers: list[Remote], *, services: bool = True) -> None:
+def _wait_for_recovery(session: Session, *, services: bool = True) -> None:
     """Wait for a primary and, with `services`, until all are ready. Exit with code 1 and a hint on timeout."""
     for _ in Attempts(PRIMARY_TIMEOUT, 0.5):
-        if (health := fetch_services_health(managers)).primary:
+        if (health := fetch_services_health(session)).primary:
             break
     else:
         print_message("error: no orchestrator is primary yet")
         print_message("hint: inv status")
         raise Exit(code=1)
     print_message(f"{health.primary} is primary, epoch {health.epoch}")
-    if withheld := withheld_applications(read_published_services(managers) or Published()):
+    if withheld := withheld_applications(read_published_services(session.store) or Published()):
         print_message(f"warning: no snapshot matches what the hosts run for: {', '.join(sorted(withheld))}")
         print_message("hint: deploy each of these applications; until then, it runs without failover and jobs")
         return
@@ -317,7 +320,7 @@ def _wait_for_recovery(fleet: Fleet, managers: list[Remote], *, services: bool =
         return
     readings = [health]
     if not wait_until_converged(
-        fleet,
+        session.via_all(),
         None,
         SERVICE_READY_TIMEOUT,
         lambda text: print_message(f"services: {text}") if text else None,

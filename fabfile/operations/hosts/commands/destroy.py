@@ -19,9 +19,8 @@ from ....health.queries import fetch_services_health
 from ....session.console.command import command
 from ....session.console.inputs import load_inventory, require_hosts_file, select_hosts
 from ....session.console.output import confirm_by_name, print_errors, print_json, print_message
+from ....session.context import Session
 from ....session.facts.identity import read_identities, resolve_cluster_id
-from ....session.facts.managers import running_managers
-from ....session.ssh.fleet import Fleet
 from ....session.workspace.state import StateDirectory, archive_state, has_state
 from ....session.workspace.vault.storage import enable_cache
 from ....storage.volumes.risk_review import review_risks
@@ -56,8 +55,8 @@ def destroy(
     inventory = load_inventory(inventory_)
     selected = select_hosts(inventory, hosts)
     _check_cluster_name(inventory, cluster, yes=yes and not dry_run)
-    with Fleet(inventory) as fleet:
-        facts, unreachable = probe_when_unlocked(fleet, (), print_message)
+    with Session(inventory) as session:
+        facts, unreachable = probe_when_unlocked(session, ())
         identities = {
             name: identity for name, identity in read_identities(facts).items() if inventory.host(name) in selected
         }
@@ -66,7 +65,7 @@ def destroy(
         cluster_id = resolve_cluster_id(inventory, StateDirectory(inventory.state).cluster_id or named, identities) or "-"
         check_destroy_quorum(inventory, facts, selected)
         remaining = remaining_hosts(inventory, facts, selected)
-        plan = hosts_destroy.plan_destroy(fleet, selected, cluster_id, unreachable)
+        plan = hosts_destroy.plan_destroy(session, selected, cluster_id, unreachable)
         if not json:
             print_message(
                 f"destroy the cluster {inventory.name} ({inventory.source.name}) on: {', '.join(h.name for h in selected)}"
@@ -81,11 +80,11 @@ def destroy(
         risks = unlisted_host_risks(inventory)
         if to_clean and (remaining or not volumes):
             try:
-                workload = fetch_services_health(fleet.select(running_managers(inventory, facts))).workload
+                workload = fetch_services_health(session.via_running(facts)).workload
                 if remaining:
-                    require_spare_members(fleet, find_databases(workload.specs.values()).values(), to_clean)
+                    require_spare_members(session, find_databases(workload.specs.values()).values(), to_clean)
                 if not volumes:
-                    risks += fetch_instance_risks(fleet, workload, hosts=to_clean)
+                    risks += fetch_instance_risks(session, workload, hosts=to_clean)
             except HostError:  # a broken cluster must remain removable
                 print_message("warning: Consul does not respond, so containers were not checked for data")
         accepted = review_risks(risks, accept_risk, yes=yes, json=json, dry_run=dry_run)
@@ -101,7 +100,7 @@ def destroy(
         progress = create_progress()
         with progress.running():
             cleaned, errors = hosts_destroy.destroy_hosts(
-                fleet, plan, cluster_id, remaining, facts, volumes=volumes, progress=progress
+                session, plan, cluster_id, remaining, facts, volumes=volumes, progress=progress
             )
     failed = {error.host: error for error in errors}
     views.show_leftovers(cleaned)

@@ -15,7 +15,7 @@ from ....session.console.command import command
 from ....session.console.inputs import load_inventory, select_hosts, trailing_command
 from ....session.console.output import confirm, print_errors, print_message
 from ....session.console.terminal import flush_output
-from ....session.ssh.fleet import Fleet
+from ....session.context import Session
 from ....session.ssh.parallel_command import ParallelCommand
 from ..maintenance.restart import plan_restart, run_restart
 from ..views import JsonOutput, PrefixedOutput, restart_notes, summarize_failures
@@ -50,9 +50,9 @@ def exec_(
     selected = select_hosts(cluster, hosts)
     output = JsonOutput() if json else PrefixedOutput([h.name for h in selected], lambda: running.terminate(timeout=0))
     running = ParallelCommand(program, user, output.write)
-    with Fleet(cluster, selected) as fleet:
+    with Session(cluster, selected) as session:
         try:
-            codes, errors = running.run(fleet, max(at_once, 1), output.done)
+            codes, errors = running.run(session, max(at_once, 1), output.done)
         except KeyboardInterrupt as interrupt:
             still_running = running.terminate(_INTERRUPT_TIMEOUT)
             print_message(
@@ -80,8 +80,8 @@ def shell(c: Context, name: str, user: str = "root", inventory_: str = "", debug
             [f"{name}: matches {len(selected)} hosts, but must match one"], f"inv host.shell {selected[0].name}"
         )
     terminal = AttachedTerminal()
-    with Fleet(cluster, selected) as fleet:
-        [remote] = fleet
+    with Session(cluster, selected) as session:
+        [remote] = session
         request = HostCommand(*terminal.arguments, user, trailing_command())
         run_attached(terminal, remote, calls.RUN_ON_HOST, request, f"inv host.shell {remote.host.name}")
 
@@ -99,14 +99,14 @@ def restart(c: Context, hosts: str, unit: str = "", inventory_: str = "", yes: b
     selected = select_hosts(cluster, hosts)
     if not unit:
         raise InputError(["host.restart: --unit is required"], f"inv host.restart {hosts} --unit consul")
-    with Fleet(cluster, [h for h in cluster.hosts if h in selected or h.has_role("manager")]) as fleet:
-        plan = plan_restart(fleet, selected, unit)
+    with Session(cluster, [h for h in cluster.hosts if h in selected or h.has_role("manager")], changes=True) as session:
+        plan = plan_restart(session, selected, unit)
         for line in restart_notes(plan, [h.name for h in selected]):
             print_message(line)
         suffix = ", one at a time" if len(plan.hosts) > 1 else ""
         confirm(f"Restart {plan.unit} on {', '.join(plan.hosts)}{suffix}?", yes)
         run_restart(
-            fleet,
+            session,
             plan,
             f"host.restart {hosts} --unit {unit}",
             lambda host, seconds: print_message(f"{host}: {plan.unit} restarted and is healthy ({format_seconds(seconds)})"),

@@ -18,15 +18,15 @@ from ....config.placement.outages import Cause, describe_impacts, predict_drain
 from ....config.yaml.validators import duration_validator
 from ....deploy.container_data import fetch_instance_risks
 from ....health.maintenance import DrainedHost
-from ....health.queries import fetch_services_health, manager_remotes
+from ....health.queries import fetch_services_health
 from ....health.services import ServicesHealth
 from ....lab.power import find_power_switch
 from ....session.console.audit_hooks import record_change_start
 from ....session.console.command import command
 from ....session.console.inputs import load_inventory, select_hosts
 from ....session.console.output import confirm, print_json, print_message
+from ....session.context import Session
 from ....session.facts.diagnostics import HostDiagnostics
-from ....session.ssh.fleet import Fleet
 from ....session.ssh.remote import Remote
 from ....storage.volumes.risk_review import review_risks
 from ....storage.volumes.standby.drain import move_volumes_off
@@ -79,22 +79,24 @@ def drain(
     """Move all instances off a host, and place no new ones."""
     cluster = load_inventory(inventory_)
     host = require_host(cluster, name)
-    with Fleet(cluster) as fleet:
-        health = fetch_services_health(manager_remotes(fleet))
+    with Session(cluster, changes=True) as session:
+        health = fetch_services_health(session)
         for line, _ in describe_impacts(predict_drain(health.workload, name).caused_by(Cause.WORKER, Cause.CAPACITY)):
             print_message(f"warning: without {name}, {line}")
-        accepted = review_risks(fetch_instance_risks(fleet, health.workload, hosts=[name]), accept_risk, yes=yes, json=json)
+        accepted = review_risks(
+            fetch_instance_risks(session, health.workload, hosts=[name]), accept_risk, yes=yes, json=json
+        )
         confirm(f"Drain {name}{accepted}? {_describe_drain(health, host, allow_downtime)}", yes)
-        hosts_drain.drain_host(fleet, name, reason, allow_downtime)
-        move_volumes_off(fleet, health.workload, name, f"host.drain {name}", allow_downtime=allow_downtime)
+        hosts_drain.drain_host(session, name, reason, allow_downtime)
+        move_volumes_off(session, health.workload, name, f"host.drain {name}", allow_downtime=allow_downtime)
         if no_wait:
             print_message(f"{name} is being drained; inv status shows what remains")
             if json:
-                current = fetch_services_health(manager_remotes(fleet))
+                current = fetch_services_health(session)
                 state = hosts_drain.drain_state(current, name) or DrainedHost(name)
                 print_json({**state.json(), "primary": current.primary == name})
             return
-        state, primary = evacuate(fleet, host)
+        state, primary = evacuate(session, host)
     if json:
         print_json({**state.json(), "primary": bool(primary)})
     for service in state.remaining:
@@ -128,14 +130,14 @@ def _warn_about_dns(cluster: Cluster, host: Host) -> None:
 def undrain(c: Context, name: str, inventory_: str = "", debug: bool = False) -> None:
     """Return a drained host to service. It receives missing instances; those that share a host spread to it."""
     cluster = load_inventory(inventory_)
-    with Fleet(cluster) as fleet:
-        health = fetch_services_health(manager_remotes(fleet))
+    with Session(cluster, changes=True) as session:
+        health = fetch_services_health(session)
         if hosts_drain.drain_state(health, name) is None:
             require_host(cluster, name)  # only now: a host that is no longer in hosts.yml may still be drained
             print_message(f"{name} is not drained")
             return
         record_change_start(f"return {name} to service")
-        hosts_drain.undrain_host(fleet, name)
+        hosts_drain.undrain_host(session, name)
     print_message(f"{name} is back in service")
 
 
@@ -160,12 +162,12 @@ def reboot(
     """Drain and reboot hosts one at a time, waiting until each is healthy. Safe to re-run if interrupted."""
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
-    with Fleet(cluster) as fleet:
+    with Session(cluster, changes=True) as session:
 
         def needs_reboot(_: str, diagnostics: HostDiagnostics, rebooted: bool) -> bool:
             return not rebooted and (not if_required or bool(diagnostics.reboot_reason))
 
-        plan = plan_rolling(fleet, selected, "host.reboot", needs_reboot)
+        plan = plan_rolling(session, selected, "host.reboot", needs_reboot)
         if not plan.order:
             names = ", ".join(host.name for host in selected)
             explanation = "all have rebooted since the previous run started" if plan.resumed else "no reboot is required"
@@ -177,10 +179,10 @@ def reboot(
             print_message(f"{host.name}: {status}")
         power_on = _lab_power_on(cluster)
         _confirm_and_run(
-            fleet,
+            session,
             plan,
             verb="reboot",
-            work=lambda r, baseline: reboot_drained_host(fleet, r, baseline, power_on),
+            work=lambda r, baseline: reboot_drained_host(session, r, baseline, power_on),
             reason=reason,
             allow_downtime=allow_downtime,
             yes=yes,
@@ -209,14 +211,14 @@ def update(
     """Drain hosts and upgrade their OS packages (Debian, Ubuntu), one at a time. Safe to re-run if interrupted."""
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
-    with Fleet(cluster) as fleet:
-        statuses, errors = find_package_updates(fleet, selected)
+    with Session(cluster, changes=True) as session:
+        statuses, errors = find_package_updates(session, selected)
 
         def needs_update(name: str, diagnostics: HostDiagnostics, _: bool) -> bool:
             status = statuses.get(name, PackageStatus())
             return bool(status.updates or deferred_units(status.stale_units) or (reboot and diagnostics.reboot_reason))
 
-        plan = plan_rolling(fleet, selected, "host.update", needs_update)
+        plan = plan_rolling(session, selected, "host.update", needs_update)
         if fatal := [error for error in errors if error.host in plan.diagnostics]:
             raise MultipleErrors(fatal)
         if not plan.order:
@@ -232,10 +234,10 @@ def update(
                 print_message(f"{host.name}: {describe_deferred(units)}")
         power_on = _lab_power_on(cluster)
         _confirm_and_run(
-            fleet,
+            session,
             plan,
             verb="update",
-            work=lambda r, baseline: update_drained_host(fleet, r, baseline, reboot, power_on),
+            work=lambda r, baseline: update_drained_host(session, r, baseline, reboot, power_on),
             reason=reason,
             allow_downtime=allow_downtime,
             yes=yes,
@@ -244,7 +246,7 @@ def update(
 
 
 def _confirm_and_run(
-    fleet: Fleet,
+    session: Session,
     plan: RollingPlan,
     *,
     verb: str,
@@ -257,14 +259,14 @@ def _confirm_and_run(
     """Confirm the plan of the command `host.VERB`, and run `work` on each drained host."""
     if not allow_downtime:
         check_drainable(plan.workload, plan.to_drain)
-    for line in rolling_notes(fleet, plan):
+    for line in rolling_notes(session, plan):
         print_message(line)
     suffix = ", one at a time" if len(plan.order) > 1 else ""
-    risks = fetch_instance_risks(fleet, plan.workload, hosts=[host.name for host in plan.order])
+    risks = fetch_instance_risks(session, plan.workload, hosts=[host.name for host in plan.order])
     suffix += review_risks(risks, accept_risk, yes=yes)
     confirm(f"{verb.capitalize()} {', '.join(host.name for host in plan.order)}{suffix}?", yes)
     drain_reason = f"{verb}: {reason}" if reason else verb
-    run_rolling(fleet, plan, RollingOperation(f"host.{verb}", drain_reason, allow_downtime, work))
+    run_rolling(session, plan, RollingOperation(f"host.{verb}", drain_reason, allow_downtime, work))
 
 
 def _lab_power_on(cluster: Cluster) -> PowerOn | None:
@@ -294,9 +296,9 @@ def pause(
     cluster = load_inventory(inventory_)
     target = require_host(cluster, host).name if host else "all"
     scope = f"on {host}" if host else f"in all of {cluster.name} (instances on failed hosts are not replaced)"
-    with Fleet(cluster) as fleet:
+    with Session(cluster, changes=True) as session:
         confirm(f"Pause placement {scope} for {for_}?", yes)
-        status = hosts_drain.pause_placement(fleet, target, seconds, reason)
+        status = hosts_drain.pause_placement(session, target, seconds, reason)
         print_message(f"{status}; to end it early: inv resume{f' --host {host}' if host else ''}")
 
 
@@ -305,10 +307,10 @@ def resume(c: Context, host: str = "", inventory_: str = "", debug: bool = False
     """End a pause, so that the primary places and moves instances again."""
     cluster = load_inventory(inventory_)
     target = require_host(cluster, host).name if host else "all"
-    with Fleet(cluster) as fleet:
-        paused = fetch_services_health(manager_remotes(fleet)).paused
+    with Session(cluster, changes=True) as session:
+        paused = fetch_services_health(session).paused
         record_change_start(f"resume placement on {host or 'all hosts'}")
-        hosts_drain.resume_placement(fleet, target)
+        hosts_drain.resume_placement(session, target)
     if target in paused:
         print_message(f"placement{f' on {host}' if host else ''} resumed")
     else:

@@ -25,7 +25,7 @@ from ....session.console.inputs import load_inventory, require_hosts_file, selec
 from ....session.console.options import parse_comma_list
 from ....session.console.output import confirm, print_errors, print_message
 from ....session.consul_client.published_services import read_deployed_services
-from ....session.ssh.fleet import Fleet
+from ....session.context import Session
 from ....session.state.discovery import find_entry_points
 from ....session.workspace.hosts_file import remove_host
 from ....session.workspace.vault.service_secrets import require_secrets
@@ -190,19 +190,19 @@ def remove(
         return
     host = cluster.host(name)
     check_not_backup_destination(cluster, host)
-    with Fleet(cluster) as fleet:
-        removal, services = plan_removal(fleet, host, dead, leave_volumes), _deployed_services(fleet, name)
+    with Session(cluster) as session:
+        removal, services = plan_removal(session, host, dead, leave_volumes), _deployed_services(session, name)
         removal = _with_restores(removal, services, restore=restore, yes=yes, is_replaced=False)
         check_removal(removal)
-        require_spare_members(fleet, removal.databases, () if removal.dead else [name])
+        require_spare_members(session, removal.databases, () if removal.dead else [name])
         if not allow_downtime:
             check_no_downtime(removal)
         remove_host(cluster.source, name, write=False)  # fail before the drain if hosts.yml cannot be edited
-        refuse_pending_risks(fleet, leaving=name)
+        refuse_pending_risks(session, leaving=name)
         restores = plan_host_restores(cluster, removal.restores)
         show_removal(removal)
         show_host_restores(restores)
-        risks = () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
+        risks = () if removal.dead else fetch_instance_risks(session, removal.workload, hosts=[name])
         accepted = review_risks(
             [*risks, *(risk for plan in restores for risk in plan.risks)], accept_risk, yes=yes, dry_run=dry_run
         )
@@ -211,9 +211,9 @@ def remove(
         confirm(f"Permanently remove {name} from {cluster.name}{accepted}?", yes)
         if restores:
             apply_host_restores(cluster, restores)
-            removal = plan_removal(fleet, host, dead, leave_volumes)
+            removal = plan_removal(session, host, dead, leave_volumes)
             check_removal(removal)  # the host may have returned in the meantime
-        remove_from_cluster(fleet, removal, allow_downtime)
+        remove_from_cluster(session, removal, allow_downtime)
     remove_host(cluster.source, name)
     print_message(f"removed {name} from {cluster.source.name}")
     _finish_removal(load_inventory(inventory_), name)
@@ -232,16 +232,16 @@ def _load_for_removal(inventory: str) -> Cluster:
     return cluster
 
 
-def _deployed_services(fleet: Fleet, leaving: str) -> Services:
+def _deployed_services(session: Session, leaving: str) -> Services:
     """Return the services of all applications. The host `leaving` may be dead, so it is queried last."""
-    managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
-    return read_deployed_services(fleet.select(managers))
+    managers = sorted(session.managers, key=lambda remote: remote.host.name == leaving)
+    return read_deployed_services(session.via(managers).store)
 
 
 def _resume_removal(cluster: Cluster, name: str, dry_run: bool, yes: bool) -> None:
     """Finish removing a host that is no longer in hosts.yml. Raises InputError if Consul does not know it either."""
-    with Fleet(cluster) as fleet:
-        alive, drained_for = fetch_membership(fleet, name)
+    with Session(cluster) as session:
+        alive, drained_for = fetch_membership(session, name)
     if alive is None and drained_for is None:
         require_host(cluster, name)
     check_unlisted_removal(cluster, name, alive, drained_for)
@@ -261,8 +261,8 @@ def _finish_removal(cluster: Cluster, name: str) -> None:
         command=f"host.remove {name}", hosts=cluster.hosts, required_hosts=(), removed_host=name, yes=True
     )
     run_deploy(cluster, request)
-    with Fleet(cluster) as fleet:
-        purge_host(fleet, name)
+    with Session(cluster) as session:
+        purge_host(session, name)
     print_message(f"{name} has left {cluster.name}")
 
 
@@ -315,19 +315,19 @@ def replace(
     )
     new = dataclasses.replace(host, **edits)  # type: ignore[arg-type]
     command = " ".join(filter(None, ("host.replace", name, address)))
-    with Fleet(cluster) as fleet:
-        old, services = plan_removal(fleet, host, dead, leave_volumes, command), _deployed_services(fleet, name)
-        removal, targets = _plan_replacement(fleet, services, old, new.ssh, restore=restore, yes=yes)
+    with Session(cluster) as session:
+        old, services = plan_removal(session, host, dead, leave_volumes, command), _deployed_services(session, name)
+        removal, targets = _plan_replacement(session, services, old, new.ssh, restore=restore, yes=yes)
         if removal:
             check_removal(removal)
-            require_spare_members(fleet, removal.databases, () if removal.dead else [name])
+            require_spare_members(session, removal.databases, () if removal.dead else [name])
             check_drainable(removal.workload, () if removal.dead or allow_downtime else [name])
-            refuse_pending_risks(fleet, leaving=name)
+            refuse_pending_risks(session, leaving=name)
         restores = plan_host_restores(cluster, targets, lost_host=name if removal else "")
         risks = [risk for restore_plan in restores for risk in restore_plan.risks]
         if removal:
             hosts_replace.show_replacement(removal, new, edits)
-            risks += () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
+            risks += () if removal.dead else fetch_instance_risks(session, removal.workload, hosts=[name])
         else:
             print_message(f"{new.ssh} is already {name}; running the remaining steps")
         show_host_restores(restores)
@@ -337,17 +337,17 @@ def replace(
         if removal:
             hosts_replace.validate_new_machine(removal, services, new, fingerprint, yes)
             confirm(f"Replace {name} with {new.ssh}{accepted}?", yes)
-            hosts_replace.retire_old_machine(fleet, removal, new, edits, allow_downtime)
+            hosts_replace.retire_old_machine(session, removal, new, edits, allow_downtime)
         elif restores:
             confirm(f"Restore {', '.join(targets)} on {name}{accepted}?", yes)
     cluster = load_inventory(inventory_)
     request = DeployRequest(command=command, hosts=cluster.hosts, required_hosts=(cluster.host(name),), yes=True)
-    with Fleet(cluster) as fleet:
-        plan = prepare_deploy(fleet, request)
-        confirm_deploy(fleet, plan, request)
+    with Session(cluster) as session:
+        plan = prepare_deploy(session, request)
+        confirm_deploy(session, plan, request)
         if plan.has_changes:
-            hosts_replace.hold_empty_volumes(fleet, name, backed_up_volumes(old, services))
-        apply_deploy(fleet, plan, request)
+            hosts_replace.hold_empty_volumes(session, name, backed_up_volumes(old, services))
+        apply_deploy(session, plan, request)
     hosts_replace.finish_replacement(cluster, services, old)
     print_message(f"{name} is now {new.ssh} and in service")
     with after_changes(f"{name} is replaced; the same command plans the remaining restores again"):
@@ -355,7 +355,7 @@ def replace(
 
 
 def _plan_replacement(
-    fleet: Fleet, services: Services, old: Removal, address: str, *, restore: bool, yes: bool
+    session: Session, services: Services, old: Removal, address: str, *, restore: bool, yes: bool
 ) -> tuple[Removal | None, Mapping[str, str]]:
     """Return the old machine's removal (None if it is done), and the host of each volume that remains to be restored."""
 
@@ -364,7 +364,7 @@ def _plan_replacement(
         volumes = [name for name in backed_up_volumes(old, services) if name not in old.newer_copies]
         if not (restore or is_offered) or not volumes:
             return {}
-        return dict.fromkeys(unrestored_volumes(survey_volumes(fleet, services)[0], old.host.name, volumes), old.host.name)
+        return dict.fromkeys(unrestored_volumes(survey_volumes(session, services)[0], old.host.name, volumes), old.host.name)
 
     try:
         removal = removal_for_replacement(old, address)

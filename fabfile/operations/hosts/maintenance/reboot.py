@@ -10,10 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from ....common.errors import HostError, HostKeyError
-from ....health.queries import manager_remotes
 from ....session.console.output import print_message
+from ....session.context import Session
 from ....session.ssh.errors import command_error
-from ....session.ssh.fleet import Fleet
 from ....session.ssh.remote import Remote
 from ..remove import transfer_leadership
 from .model import HostBaseline
@@ -27,7 +26,7 @@ _FAST_POLL_PERIOD, _SLOW_POLL_INTERVAL = 15.0, 7.0
 PowerOn = Callable[[str], None]
 
 
-def reboot_drained_host(fleet: Fleet, remote: Remote, baseline: HostBaseline, power_on: PowerOn | None) -> None:
+def reboot_drained_host(session: Session, remote: Remote, baseline: HostBaseline, power_on: PowerOn | None) -> None:
     """Reboot the host, unless an interrupted run has already done so since `baseline` was captured.
 
     Raises:
@@ -43,10 +42,10 @@ def reboot_drained_host(fleet: Fleet, remote: Remote, baseline: HostBaseline, po
         print_message(f"{name}: already rebooted")
         return
     # Another host may have failed during the drain or upgrade.
-    wait_for_spare_capacity(fleet, name, baseline.healthy_services, print_message)
+    wait_for_spare_capacity(session, name, baseline.healthy_services)
     if remote.host.has_role("manager"):
         transfer_leadership(
-            remote, [r for r in manager_remotes(fleet) if r is not remote], lambda text: print_message(f"{name}: {text}")
+            remote, [r for r in session.managers if r is not remote], lambda text: print_message(f"{name}: {text}")
         )
     print_message(f"{name}: rebooting")
     request_reboot(remote)

@@ -18,15 +18,14 @@ from ....common.errors import ApplyError, HostError
 from ....config.model.cluster import Host
 from ....deploy.rollout import gates
 from ....health.primary import find_primary
-from ....session.console.output import print_message
-from ....session.consul_client import lock
 from ....session.consul_client.api import Consul
 from ....session.consul_client.quorum import Quorum
+from ....session.context import Session
 from ....session.facts.model import UnitFact
 from ....session.facts.paths import MESH_UNIT
 from ....session.network.links import measure_links
 from ....session.network.sampling import sample_links
-from ....session.ssh.fleet import Fleet, for_each_host
+from ....session.ssh.fleet import for_each_host
 from ....session.ssh.host_call import CallFailedError, call
 from ....session.ssh.queries import UNIT_START_TIMEOUT, find_unit, query_unit
 from ....session.ssh.remote import Remote
@@ -70,42 +69,43 @@ class RestartPlan:
     mesh_addresses: Mapping[str, str] = field(default_factory=dict)
 
 
-def plan_restart(fleet: Fleet, hosts: Collection[Host], unit: str) -> RestartPlan:
-    """Plan the restart of a unit on the hosts. `fleet` must also include the managers.
+def plan_restart(session: Session, hosts: Collection[Host], unit: str) -> RestartPlan:
+    """Plan the restart of a unit on the hosts. `session` must also include the managers.
 
     Raises:
         InputError: None of the hosts has the unit.
         RefusedError: The restart is unsafe.
     """
-    full_name, states = find_unit(fleet.select(hosts), unit)
+    full_name, states = find_unit(session.select(hosts), unit)
     refuse_instance_unit(full_name)
     refuse_multiple_engine_restarts(full_name, [h for h in hosts if h.name in states])
     if not is_managed_unit(full_name):
         return RestartPlan(full_name, states, None, (), None)
-    servers = fleet.select(fleet.cluster.hosts_with_role("manager"))
-    reachable, _ = for_each_host(servers, lambda remote: remote.open())
-    managers = [remote for remote in servers if remote.host.name in reachable]
-    quorum = gates.fetch_stable_quorum(managers) if full_name in _QUORUM_UNITS else None
-    last = _host_to_restart_last(fleet, managers, full_name)
+    opened, _ = for_each_host(session.managers, lambda remote: remote.open())
+    reachable = session.via(remote for remote in session.managers if remote.host.name in opened)
+    quorum = gates.fetch_stable_quorum(reachable.managers) if full_name in _QUORUM_UNITS else None
+    last = _host_to_restart_last(reachable, full_name)
     order = [host.name for host in restart_order([h for h in hosts if h.name in states], last)]
     for name in order:
         check_restart_quorum(quorum, name, full_name)
-    saved = StateDirectory(fleet.cluster.state).addresses() if full_name == MESH_UNIT else {}
-    addresses = {h.name: saved[h.name].mesh for h in fleet.cluster.hosts if h.name in saved and saved[h.name].mesh}
+    saved = StateDirectory(session.cluster.state).addresses() if full_name == MESH_UNIT else {}
+    addresses = {h.name: saved[h.name].mesh for h in session.cluster.hosts if h.name in saved and saved[h.name].mesh}
     ordered = {name: states[name] for name in order}
-    return RestartPlan(full_name, ordered, last if last in order else None, tuple(managers), quorum, addresses)
+    return RestartPlan(full_name, ordered, last if last in order else None, tuple(reachable.managers), quorum, addresses)
 
 
-def _host_to_restart_last(fleet: Fleet, managers: list[Remote], unit: str) -> str | None:
+def _host_to_restart_last(session: Session, unit: str) -> str | None:
     if unit == ORCHESTRATOR_UNIT:
-        return find_primary(managers)
+        return find_primary(session.managers)
     if unit not in _QUORUM_UNITS:
         return None
-    addresses = StateDirectory(fleet.cluster.state).addresses()
-    return gates.find_leader(fleet.cluster, lambda h: (addresses[h.name].cluster,) if h.name in addresses else (), managers)
+    addresses = StateDirectory(session.cluster.state).addresses()
+    return gates.find_leader(
+        session.cluster, lambda h: (addresses[h.name].cluster,) if h.name in addresses else (), session.managers
+    )
 
 
-def run_restart(fleet: Fleet, plan: RestartPlan, command: str, on_healthy: Callable[[str, float], None]) -> None:
+def run_restart(session: Session, plan: RestartPlan, command: str, on_healthy: Callable[[str, float], None]) -> None:
     """Restart the unit on each host of the plan in turn.
 
     Args:
@@ -115,25 +115,25 @@ def run_restart(fleet: Fleet, plan: RestartPlan, command: str, on_healthy: Calla
     Raises:
         ApplyError: The unit is unhealthy on a host. The error includes the end of its log; later hosts are not touched.
     """
-    remotes = [fleet[name] for name in plan.hosts]
+    remotes = [session[name] for name in plan.hosts]
     to_lock = [*plan.managers, *(remote for remote in remotes if remote not in plan.managers)]
-    with lock.cluster_lock(to_lock, command, print_message) if is_managed_unit(plan.unit) else nullcontext():
+    with session.cluster_lock(to_lock, command) if is_managed_unit(plan.unit) else nullcontext():
         for remote in remotes:
             started_at = time.monotonic()
-            restart_on_host(fleet, remote, plan)
+            restart_on_host(session, remote, plan)
             on_healthy(remote.host.name, time.monotonic() - started_at)
     if plan.unit == CONSUL_UNIT and plan.quorum is None and not gates.has_leader(plan.managers):
         raise HostError("cluster", "it has no Raft leader yet", "inv status")
 
 
-def restart_on_host(fleet: Fleet, remote: Remote, plan: RestartPlan) -> None:
+def restart_on_host(session: Session, remote: Remote, plan: RestartPlan) -> None:
     """Restart the unit on one host and wait until it is healthy, or raise ApplyError. The caller holds the cluster lock."""
-    _HostRestart(fleet, plan, remote).restart()
+    _HostRestart(session, plan, remote).restart()
 
 
 class _HostRestart:
-    def __init__(self, fleet: Fleet, plan: RestartPlan, remote: Remote) -> None:
-        self._fleet, self._addresses = fleet, plan.mesh_addresses
+    def __init__(self, session: Session, plan: RestartPlan, remote: Remote) -> None:
+        self._session, self._addresses = session, plan.mesh_addresses
         self._unit, self._managers, self._remote = plan.unit, plan.managers, remote
         self._failed = plan.hosts[remote.host.name].active == "failed"
         self._had_leader = plan.quorum is not None
@@ -189,7 +189,7 @@ class _HostRestart:
     def _connected_peers(self, peers: frozenset[str]) -> frozenset[str]:
         if not peers:
             return peers
-        links, _ = measure_links(self._fleet, {self._remote.host.name: peers}, self._addresses, _LINK_TIMEOUT)
+        links, _ = measure_links(self._session, {self._remote.host.name: peers}, self._addresses, _LINK_TIMEOUT)
         return frozenset(link.target for link in links if link.state is LinkState.UP)
 
     def _lost_links_reason(self, peers: frozenset[str]) -> str:

@@ -14,7 +14,7 @@ from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.keys import ROLLING_OPERATIONS
 
 from ....common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
-from ....common.formatting import Reporter, format_local_time, join_truncated
+from ....common.formatting import format_local_time, join_truncated
 from ....common.operator_name import operator_name
 from ....common.polling import Attempts
 from ....common.refusals import Refusal
@@ -23,13 +23,12 @@ from ....config.model.cluster import Host
 from ....config.placement.capacity import Workload
 from ....deploy.rollout import gates
 from ....health.model import ClusterHealth
-from ....health.queries import fetch_cluster_health, fetch_services_health, manager_remotes
+from ....health.queries import fetch_cluster_health, fetch_services_health
 from ....health.services import ServicesHealth
 from ....session.console.output import print_message
-from ....session.consul_client import lock
-from ....session.consul_client.kv import KvStore
+from ....session.context import Session
 from ....session.facts.diagnostics import HostDiagnostics, parse_host_diagnostics
-from ....session.ssh.fleet import Fleet, for_each_host
+from ....session.ssh.fleet import for_each_host
 from ....session.ssh.remote import Remote
 from ....storage.volumes.standby.drain import move_volumes_off, wait_for_copies
 from .. import drain
@@ -87,7 +86,7 @@ class RollingOperation:
     work: Callable[[Remote, HostBaseline], None]
 
 
-def plan_rolling(fleet: Fleet, selected: Collection[Host], command: str, needs_work: NeedsWork) -> RollingPlan:
+def plan_rolling(session: Session, selected: Collection[Host], command: str, needs_work: NeedsWork) -> RollingPlan:
     """Choose the hosts to process and their order. When resuming, skip the hosts that are already done.
 
     Args:
@@ -98,13 +97,13 @@ def plan_rolling(fleet: Fleet, selected: Collection[Host], command: str, needs_w
         RefusedError: The cluster cannot spare the first host.
     """
     names = [host.name for host in selected]
-    health = fetch_cluster_health(fleet)
+    health = fetch_cluster_health(session)
     drained_by_command, drained_by_operator = _drained_by_owner(health.consul.services_health, command)
-    previous = _load_or_start(fleet, command, drained_by_operator)
+    previous = _load_or_start(session, command, drained_by_operator)
     pending = [name for name in names if name in previous.pending]
     hosts = [host for host in selected if not pending or host.name not in previous.done]
     captured, errors = for_each_host(
-        fleet.select(hosts), lambda remote: capture_baseline(remote, remote.host.name in drained_by_operator)
+        session.select(hosts), lambda remote: capture_baseline(remote, remote.host.name in drained_by_operator)
     )
     if fatal := [error for error in errors if error.host not in pending]:
         raise MultipleErrors(fatal)
@@ -115,7 +114,7 @@ def plan_rolling(fleet: Fleet, selected: Collection[Host], command: str, needs_w
         to_process, health.consul.leader, health.consul.services_health.primary, in_progress | drained_by_command
     )
     if order and not pending:
-        _check_can_go_down(health, fleet, order[0].name)
+        _check_can_go_down(health, session, order[0].name)
     services = health.consul.services_health.services
     # A service that an interrupted run has broken still blocks, unless it has been deployed again since.
     awaited = {n: r for b in previous.pending.values() for n, r in b.healthy_services.items()} | healthy_revisions(services)
@@ -127,7 +126,7 @@ def plan_rolling(fleet: Fleet, selected: Collection[Host], command: str, needs_w
     done = (*previous.done, *(name for name in pending if name not in baselines))
     state = replace(previous, pending={**others, **baselines}, done=done)
     if pending and not order:
-        save_rolling_state(fleet, command, state)  # the previous run was interrupted just before it finished
+        save_rolling_state(session, command, state)  # the previous run was interrupted just before it finished
     return RollingPlan(
         order=tuple(order),
         state=state,
@@ -145,14 +144,14 @@ def _drained_by_owner(health: ServicesHealth, command: str) -> tuple[set[str], s
     return by_command, {state.host for state in health.drained} - by_command
 
 
-def _is_drained_by_operator(fleet: Fleet, name: str, command: str) -> bool:
+def _is_drained_by_operator(session: Session, name: str, command: str) -> bool:
     """Return whether an operator has drained the host, possibly after planning. Such a drain must stay in place."""
-    return name in _drained_by_owner(fetch_services_health(manager_remotes(fleet)), command)[1]
+    return name in _drained_by_owner(fetch_services_health(session), command)[1]
 
 
-def _load_or_start(fleet: Fleet, command: str, drained_by_operator: Collection[str]) -> RollingState:
+def _load_or_start(session: Session, command: str, drained_by_operator: Collection[str]) -> RollingState:
     """Load the state of an interrupted run, or start an empty one. Hosts in `drained_by_operator` will stay drained."""
-    previous = load_rolling_state(fleet, command)
+    previous = load_rolling_state(session, command)
     if previous is None or previous.is_expired(time.time()):
         return RollingState(time.time(), operator_name())
     return replace(
@@ -160,15 +159,15 @@ def _load_or_start(fleet: Fleet, command: str, drained_by_operator: Collection[s
     )
 
 
-def _check_can_go_down(health: ClusterHealth, fleet: Fleet, first: str) -> None:
-    if blockers := maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), first, {}):
+def _check_can_go_down(health: ClusterHealth, session: Session, first: str) -> None:
+    if blockers := maintenance_blockers(health, gates.fetch_stable_quorum(session.managers), first, {}):
         hint = "inv doctor suggests fixes; inv host.undrain returns a drained host to service"
         raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"{first} cannot go down now: {'; '.join(blockers)}", hint)
 
 
-def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
+def rolling_notes(session: Session, plan: RollingPlan) -> Iterator[str]:
     """Yield the notes to show before the confirmation prompt."""
-    cluster = fleet.cluster
+    cluster = session.cluster
     if plan.resumed and plan.order:
         started_at = format_local_time(plan.state.since, "%Y-%m-%d %H:%M")
         done = ", ".join(plan.state.done)
@@ -185,35 +184,33 @@ def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
             yield f"Consul has no leader while {host.name} is down: services keep running, but there is no failover"
 
 
-def run_rolling(fleet: Fleet, plan: RollingPlan, operation: RollingOperation) -> None:
+def run_rolling(session: Session, plan: RollingPlan, operation: RollingOperation) -> None:
     """Process the hosts in order under the cluster lock. Stops with RefusedError or HostError at the first failure."""
     state = plan.state
-    locked = _hosts_that_accept_ssh(manager_remotes(fleet))
-    with lock.cluster_lock(locked, operation.command, print_message):
-        save_rolling_state(fleet, operation.command, state)
+    locked = _hosts_that_accept_ssh(session.managers)
+    with session.cluster_lock(locked, operation.command):
+        save_rolling_state(session, operation.command, state)
         for host in plan.order:
             started_at = time.monotonic()
-            stays_drained = _process_host(fleet, fleet[host.name], state.pending[host.name], operation, plan.workload)
+            stays_drained = _process_host(session, session[host.name], state.pending[host.name], operation, plan.workload)
             state = state.with_done(host.name)
-            save_rolling_state(fleet, operation.command, state)
+            save_rolling_state(session, operation.command, state)
             outcome = "done, and still drained as before" if stays_drained else "back in service"
             print_message(f"{host.name} is {outcome} ({time.monotonic() - started_at:.0f} s)")
         last = plan.order[-1].name
-        wait_for_spare_capacity(
-            fleet, last if stays_drained else "", plan.state.pending[last].healthy_services, print_message
-        )
+        wait_for_spare_capacity(session, last if stays_drained else "", plan.state.pending[last].healthy_services)
 
 
 def _process_host(
-    fleet: Fleet, remote: Remote, baseline: HostBaseline, operation: RollingOperation, workload: Workload
+    session: Session, remote: Remote, baseline: HostBaseline, operation: RollingOperation, workload: Workload
 ) -> bool:
     """Drain the host, do the work, and wait until it is healthy. Return whether it stays drained."""
     name = remote.host.name
-    wait_for_spare_capacity(fleet, name, baseline.healthy_services, print_message)
-    baseline = replace(baseline, drained=baseline.drained or _is_drained_by_operator(fleet, name, operation.command))
+    wait_for_spare_capacity(session, name, baseline.healthy_services)
+    baseline = replace(baseline, drained=baseline.drained or _is_drained_by_operator(session, name, operation.command))
     if not baseline.drained:
         drain.drain_host(
-            fleet,
+            session,
             name,
             operation.reason,
             operation.allow_downtime,
@@ -221,26 +218,26 @@ def _process_host(
             purpose=_PURPOSES[operation.command],
         )
     try:
-        move_volumes_off(fleet, workload, name, operation.command, allow_downtime=operation.allow_downtime)
-        _require_evacuated(fleet, remote.host, baseline.drained)
+        move_volumes_off(session, workload, name, operation.command, allow_downtime=operation.allow_downtime)
+        _require_evacuated(session, remote.host, baseline.drained)
         operation.work(remote, baseline)
     except RefusedError:
-        if not (baseline.drained or _is_drained_by_operator(fleet, name, operation.command)):
-            drain.undrain_host(fleet, name)  # it is still up, and is needed all the more if other hosts are down
+        if not (baseline.drained or _is_drained_by_operator(session, name, operation.command)):
+            drain.undrain_host(session, name)  # it is still up, and is needed all the more if other hosts are down
         raise
-    wait_for_host_ready(fleet, remote, baseline, print_message)
-    stays_drained = baseline.drained or _is_drained_by_operator(fleet, name, operation.command)
+    wait_for_host_ready(session, remote, baseline)
+    stays_drained = baseline.drained or _is_drained_by_operator(session, name, operation.command)
     if not stays_drained:
-        drain.undrain_host(fleet, name)
-    wait_for_copies(fleet, workload, name, operation.command, allow_downtime=operation.allow_downtime)
+        drain.undrain_host(session, name)
+    wait_for_copies(session, workload, name, operation.command, allow_downtime=operation.allow_downtime)
     return stays_drained
 
 
-def _require_evacuated(fleet: Fleet, host: Host, drained_by_operator: bool) -> None:
+def _require_evacuated(session: Session, host: Host, drained_by_operator: bool) -> None:
     """Wait for the drain. Raises RefusedError if an instance or the primary role would go down with the host."""
     print_message(f"{host.name}: draining")
-    state, primary = evacuate(fleet, host)
-    if primary and len(fleet.cluster.hosts_with_role("manager")) == 1:
+    state, primary = evacuate(session, host)
+    if primary and len(session.cluster.hosts_with_role("manager")) == 1:
         primary = ""  # there is no other manager to hand over to
     if state.remaining or primary:
         remaining = "; ".join(
@@ -260,19 +257,19 @@ def _hosts_that_accept_ssh(remotes: Sequence[Remote]) -> list[Remote]:
     return [remote for remote in remotes if remote.host.name in reachable]
 
 
-def load_rolling_state(fleet: Fleet, command: str) -> RollingState | None:
+def load_rolling_state(session: Session, command: str) -> RollingState | None:
     """Return the state of an interrupted run of the command, or None. Raises HostError if no manager is reachable."""
     key = ROLLING_OPERATIONS.of(command)
-    values = KvStore(manager_remotes(fleet)).view(key)
+    values = session.store.view(key)
     if not values.entry(key).value:
         return None
     with parsing_host_data("cluster", f"the saved state of {command}", f"inv consul -- kv delete {key}"):
         return parse_rolling_state(values.data(key))
 
 
-def save_rolling_state(fleet: Fleet, command: str, state: RollingState) -> None:
+def save_rolling_state(session: Session, command: str, state: RollingState) -> None:
     """Store the state in Consul, or delete it if no hosts are pending."""
-    store = KvStore(manager_remotes(fleet))
+    store = session.store
     if state.pending:
         store.put(ROLLING_OPERATIONS.of(command), state.json())
     else:
@@ -296,18 +293,18 @@ def capture_baseline(remote: Remote, drained: bool) -> tuple[HostBaseline, HostD
     return HostBaseline(fetch_boot_id(remote), failed, has_routes, drained), diagnostics
 
 
-def fetch_blockers(fleet: Fleet, name: str, awaited: Mapping[str, str]) -> tuple[tuple[str, ...], Hashable]:
+def fetch_blockers(session: Session, name: str, awaited: Mapping[str, str]) -> tuple[tuple[str, ...], Hashable]:
     """Return the reasons why the host cannot go down (without a name: all problems), and the instances' states.
 
     The states show progress that the reasons do not, such as an image pull that ends.
     """
-    health = fetch_cluster_health(fleet)
+    health = fetch_cluster_health(session)
     services = [service for service in health.consul.services_health.services if service.name in awaited]
     states = frozenset((s.name, i.place, i.state) for s in services for i in s.instances)
-    return maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), name, awaited), states
+    return maintenance_blockers(health, gates.fetch_stable_quorum(session.managers), name, awaited), states
 
 
-def wait_for_spare_capacity(fleet: Fleet, name: str, awaited: Mapping[str, str], report: Reporter) -> None:
+def wait_for_spare_capacity(session: Session, name: str, awaited: Mapping[str, str]) -> None:
     """Wait until the cluster can spare the host or, without a `name`, has recovered. See `maintenance_blockers`.
 
     Raises:
@@ -315,12 +312,12 @@ def wait_for_spare_capacity(fleet: Fleet, name: str, awaited: Mapping[str, str],
     """
     attempts, reported = Attempts(CLUSTER_READY_TIMEOUT, _POLL_INTERVAL), ""
     for _ in attempts:
-        blockers, states = fetch_blockers(fleet, name, awaited)
+        blockers, states = fetch_blockers(session, name, awaited)
         if not blockers:
             return
         attempts.observe((blockers, states))
         if (text := "; ".join(blockers)) != reported:
-            report(f"waiting: {text}")
+            session.report(f"waiting: {text}")
             reported = text
     summary = f"{name} cannot go down now" if name else "the cluster has not recovered"
     raise RefusedError(
@@ -328,7 +325,7 @@ def wait_for_spare_capacity(fleet: Fleet, name: str, awaited: Mapping[str, str],
     )
 
 
-def wait_for_host_ready(fleet: Fleet, remote: Remote, baseline: HostBaseline, report: Reporter) -> None:
+def wait_for_host_ready(session: Session, remote: Remote, baseline: HostBaseline) -> None:
     """Wait until the host's units, Consul agent and Raft vote are back, and no unit has failed since the baseline.
 
     Raises:
@@ -337,21 +334,21 @@ def wait_for_host_ready(fleet: Fleet, remote: Remote, baseline: HostBaseline, re
     name, reported = remote.host.name, ""
     attempts = Attempts(HOST_READY_TIMEOUT, _POLL_INTERVAL)
     for _ in attempts:
-        if not (problem := _not_ready_reason(fleet, remote, baseline)):
+        if not (problem := _not_ready_reason(session, remote, baseline)):
             return
         attempts.observe(problem)
         if problem != reported:
-            report(f"{name}: not healthy yet: {problem}")
+            session.report(f"{name}: not healthy yet: {problem}")
             reported = problem
     hint = f"fix it and run the command again; {name} stays drained until then, or run inv host.undrain {name}"
     raise HostError(name, f"up, but not healthy after {HOST_READY_TIMEOUT:.0f} s: {problem}", hint)
 
 
-def _not_ready_reason(fleet: Fleet, remote: Remote, baseline: HostBaseline) -> str:
+def _not_ready_reason(session: Session, remote: Remote, baseline: HostBaseline) -> str:
     """Return why the host is not healthy yet, or "" if it is."""
     name = remote.host.name
     try:
-        health = next(host for host in fetch_cluster_health(fleet).hosts if host.host.name == name)
+        health = next(host for host in fetch_cluster_health(session).hosts if host.host.name == name)
         if not health.reachable:
             return health.error or "it is unreachable"
         if inactive := [f"{unit} is {state}" for unit, state in health.units.items() if state != "active"]:
@@ -359,7 +356,7 @@ def _not_ready_reason(fleet: Fleet, remote: Remote, baseline: HostBaseline) -> s
         if health.consul != "alive" or health.agent_errors:
             return next((f"{unit} {message}" for unit, message in health.agent_errors.items()), f"Consul is {health.consul}")
         if remote.host.has_role("manager"):
-            quorum = gates.fetch_stable_quorum(manager_remotes(fleet))
+            quorum = gates.fetch_stable_quorum(session.managers)
             if problem := quorum.describe_unhealthy([name]) if quorum else "the cluster has no Raft leader":
                 return problem
         if baseline.had_routes and not caddy_has_routes(remote):

@@ -13,9 +13,10 @@ from ....common.scripts import load_shell_script
 from ....config.model.cluster import Host
 from ....deploy.rollout import gates
 from ....session.console.output import print_message
+from ....session.context import Session
 from ....session.facts.model import UnitFact
 from ....session.ssh.errors import command_error
-from ....session.ssh.fleet import Fleet, for_each_host
+from ....session.ssh.fleet import for_each_host
 from ....session.ssh.queries import query_unit
 from ....session.ssh.remote import Remote
 from .model import HostBaseline, PackageStatus, describe_deferred, parse_package_status, split_stale_units
@@ -31,14 +32,14 @@ _SYSTEMD_TIMEOUT = 60.0  # seconds for the host's systemd to respond
 _POLL_INTERVAL = 1.0
 
 
-def find_package_updates(fleet: Fleet, hosts: Collection[Host]) -> tuple[Mapping[str, PackageStatus], list[HostError]]:
+def find_package_updates(session: Session, hosts: Collection[Host]) -> tuple[Mapping[str, PackageStatus], list[HostError]]:
     """Refresh the package lists, and return each host's pending updates and the errors of the hosts that failed.
 
     Raises:
         InputError: A host has no apt.
     """
     print_message("fetching package lists")
-    statuses, errors = for_each_host(fleet.select(hosts), lambda remote: fetch_package_status(remote, refresh=True))
+    statuses, errors = for_each_host(session.select(hosts), lambda remote: fetch_package_status(remote, refresh=True))
     if unsupported := [
         f"{name}: {packages.unsupported_os} has no apt" for name, packages in statuses.items() if packages.unsupported_os
     ]:
@@ -51,7 +52,7 @@ def find_package_updates(fleet: Fleet, hosts: Collection[Host]) -> tuple[Mapping
 
 
 def update_drained_host(
-    fleet: Fleet, remote: Remote, baseline: HostBaseline, may_reboot: bool, power_on: PowerOn | None
+    session: Session, remote: Remote, baseline: HostBaseline, may_reboot: bool, power_on: PowerOn | None
 ) -> None:
     """Upgrade the host's packages, then reboot it or restart its stale units. Safe to re-run if interrupted.
 
@@ -68,12 +69,12 @@ def update_drained_host(
     current, diagnostics = capture_baseline(remote, baseline.drained)
     reason = diagnostics.reboot_reason
     if reason and may_reboot:
-        reboot_drained_host(fleet, remote, current, power_on)  # the current boot needs it, even if an earlier run rebooted
+        reboot_drained_host(session, remote, current, power_on)  # the current boot needs it, even if an earlier run rebooted
         return
     to_restart, need_reboot = split_stale_units(fetch_package_status(remote, refresh=False).stale_units)
     for unit in to_restart:
         print_message(f"{name}: restarting {unit.removesuffix('.service')}, which uses replaced files")
-        restart_on_host(fleet, remote, plan_restart(fleet, [remote.host], unit))
+        restart_on_host(session, remote, plan_restart(session, [remote.host], unit))
     if reason or need_reboot:
         cause = reason or describe_deferred(need_reboot)
         print_message(f"{name}: a reboot is required: {cause}; inv host.reboot {name}")

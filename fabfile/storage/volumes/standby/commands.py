@@ -35,11 +35,11 @@ def salvage(c: Context, name: str, env: str = "", inventory_: str = "", yes: boo
     """
     cluster, name = load_volume(inventory_, name, env)
     volume = copy["name"] if (copy := OLD_COPY_PATTERN.fullmatch(name)) else name
-    with open_context(cluster, f"volume.salvage {name}", volume) as context:
+    with open_context(cluster, f"volume.salvage {name}", volume, changes=True) as context:
         standby = find_standby(context.survey, volume)
         hosts = source_hosts(standby, volume)
         reachable = [host for host in hosts if host in context.survey.free]
-        found = {host: fetch_stranded_files(context.fleet[host], standby.app, name) for host in reachable}
+        found = {host: fetch_stranded_files(context.session[host], standby.app, name) for host in reachable}
         for host, files in found.items():
             for line in describe_files(host, files):
                 print(line, flush=True)

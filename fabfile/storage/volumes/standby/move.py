@@ -139,15 +139,15 @@ def apply_standby_move(volumes: StandbyVolumes, move: StandbyMove) -> float | No
     if move.kind in (MoveKind.SWAP, MoveKind.PROMOTE):
         for name in record.volumes:
             if move.kind is MoveKind.SWAP:
-                check_matching_uids(volumes.survey, name, volumes.fleet[record.active], volumes.fleet[target])
-            pull_missing_images(volumes.survey, name, volumes.fleet[target], volumes.report)
+                check_matching_uids(volumes.survey, name, volumes.session[record.active], volumes.session[target])
+            pull_missing_images(volumes.survey, name, volumes.session[target], volumes.session.report)
     with volumes.locked() as lock:
         if move.kind is MoveKind.SWAP:
             return _swap(volumes, move, lock)
         if move.kind is MoveKind.PROMOTE:
             _promote(volumes, move, lock)
             return None
-        stored = PlacementStore(volumes.servers).all()
+        stored = PlacementStore(volumes.session.store).all()
         placements = [stored.get(name, Placement(name, target)).moved_to(target) for name in record.volumes]
         record = volumes.change(move.state.record, record, placements, generation=record.generation)
         volumes.apply(record, (host for host in record.hosts if host in move.state.images))
@@ -156,20 +156,20 @@ def apply_standby_move(volumes: StandbyVolumes, move: StandbyMove) -> float | No
 
 def _swap(volumes: StandbyVolumes, move: StandbyMove, lock: ApplicationLock) -> float:
     record, target, image = move.record, move.target, move.state.images[move.target]
-    source = volumes.fleet[record.active]
+    source = volumes.session[record.active]
     if Requirement.PACKAGE in image.lacks:
-        install_on_host(volumes.fleet[target], [PACKAGE])
+        install_on_host(volumes.session[target], [PACKAGE])
     if target != record.standby:
-        volumes.report(f"{target} becomes the standby of {', '.join(record.volumes)} first")
+        volumes.session.report(f"{target} becomes the standby of {', '.join(record.volumes)} first")
         if record.standby:
-            volumes.report(f"{record.standby} retains its data as old copies; inv volume.list shows them")
+            volumes.session.report(f"{record.standby} retains its data as old copies; inv volume.list shows them")
         addresses = move.state.addresses(record.active, target)  # the former standby retains the only other copy
         record = volumes.change(record, replace(record, standby=target, addresses=addresses, retains_copies=True))
     volumes.apply(record, (target, record.active))
-    flush(source, volumes.app, volumes.report)  # send most of the data now, to shorten the downtime
-    stopped_at = PlacementStore(volumes.servers).stopped_at(record.volumes)
+    flush(source, volumes.app, volumes.session.report)  # send most of the data now, to shorten the downtime
+    stopped_at = PlacementStore(volumes.session.store).stopped_at(record.volumes)
     with volumes.holding(record.volumes, record.active, lock) as hold:
-        copy = flush(source, volumes.app, volumes.report)
+        copy = flush(source, volumes.app, volumes.session.report)
         swapped = replace(record, active=target, standby=record.active, promote_from=copy.sequence, retains_copies=False)
         record = volumes.change(record, swapped, (placement.moved_to(target) for placement in hold.placements.values()))
     _finish(volumes, record, is_standby_reachable=True)
@@ -184,7 +184,7 @@ def _promote(volumes: StandbyVolumes, move: StandbyMove, lock: ApplicationLock) 
         if not is_alive:
             for name in record.volumes:
                 if volumes.survey.services(name):
-                    fence_volume(volumes.servers, volumes.survey, hold, name, volumes.report)
+                    fence_volume(volumes.session, volumes.survey, hold, name)
         for name, at in copy_times(state.images[move.target], record.volumes).items():
             record_undone_releases(volumes, name, at)
         standby = record.active if record.active in state.workload.hosts else ""
@@ -203,8 +203,8 @@ def _promote(volumes: StandbyVolumes, move: StandbyMove, lock: ApplicationLock) 
 
 def _finish(volumes: StandbyVolumes, record: StandbyRecord, *, is_standby_reachable: bool) -> None:
     volumes.apply(record, [record.active])
-    volumes.report(f"{', '.join(record.volumes)}: now on {record.active}")
+    volumes.session.report(f"{', '.join(record.volumes)}: now on {record.active}")
     try:
         volumes.apply(record, [record.standby] if is_standby_reachable else [])
     except HostError as error:
-        volumes.report(f"warning: {record.standby} is not the standby yet ({error.first_line}); run inv deploy")
+        volumes.session.report(f"warning: {record.standby} is not the standby yet ({error.first_line}); run inv deploy")

@@ -17,13 +17,12 @@ from nexus_agents.protocol.call_rows import Call
 from nexus_agents.protocol.standby import Progress, StandbyRecord
 
 from ....common.errors import HostError, NexusError, OutdatedPlanError, RefusedError
-from ....common.formatting import Reporter
 from ....common.refusals import Refusal
 from ....config.placement.capacity import Workload
-from ....session.consul_client.application_lock import ApplicationLock, application_lock
-from ....session.consul_client.kv import KvConflictError, KvStore, Put
-from ....session.ssh.fleet import Fleet
-from ....session.ssh.remote import Remote, guarded_by
+from ....session.consul_client.application_lock import ApplicationLock
+from ....session.consul_client.kv import KvConflictError, Put
+from ....session.context import Session
+from ....session.ssh.remote import guarded_by
 from ..context import VolumeContext
 from ..hold import Hold, put_placement
 from ..model import PERSISTENT_HOLDS, Placement, VolumeSurvey
@@ -40,47 +39,38 @@ class StandbyVolumes:
     """The operations on one application's standby volumes. Methods raise HostError if a host or Consul fails.
 
     Attributes:
-        servers: The reachable managers.
+        session: Uses the reachable managers.
         survey: Provides the services that use each volume.
         command: The running command, as shown to other operators.
     """
 
-    fleet: Fleet
-    servers: Sequence[Remote]
+    session: Session
     app: str
     survey: VolumeSurvey
     command: str
-    report: Reporter
 
     @classmethod
     def of(cls, context: VolumeContext, app: str) -> StandbyVolumes:
         """Return the operations on an application's standby volumes, for a volume command."""
-        return cls(
-            fleet=context.fleet,
-            servers=context.servers,
-            app=app,
-            survey=context.survey,
-            command=context.command,
-            report=context.report,
-        )
+        return cls(session=context.session, app=app, survey=context.survey, command=context.command)
 
     @contextmanager
     def locked(self) -> Iterator[ApplicationLock]:
         """Hold the application's lock, and verify before each request that it is still held. Every change needs the lock."""
-        acquired = application_lock(self.servers, self.app, self.command, self.report, changes_volumes=True)
+        acquired = self.session.application_lock(self.app, self.command, changes_volumes=True)
         with acquired as lock, guarded_by(lock.check):
             yield lock
 
     def read_record(self) -> StandbyRecord:
         """Return the record in Consul, or an empty one."""
-        return KvStore(self.servers).read(keys.STANDBY_RECORDS.of(self.app)) or StandbyRecord()
+        return self.session.store.read(keys.STANDBY_RECORDS.of(self.app)) or StandbyRecord()
 
     def fetch_state(self, workload: Workload, hosts: Iterable[str], volumes: Collection[str] = ()) -> StandbyState:
         """Read the record and the placements, and inspect the recorded volumes and any further `volumes` on `hosts`."""
         record = self.read_record()
-        remotes = (self.fleet[host] for host in hosts if host in self.fleet.remotes)
+        remotes = (self.session[host] for host in hosts if host in self.session.remotes)
         images = fetch_images(remotes, self.app, sorted({*record.volumes, *volumes}))
-        placements = PlacementStore(self.servers).all()
+        placements = PlacementStore(self.session.store).all()
         return StandbyState(app=self.app, record=record, images=images, workload=workload, placements=placements)
 
     def change(
@@ -99,7 +89,7 @@ class StandbyVolumes:
             RefusedError: The record or a placement has changed since it was read.
         """
         key = keys.STANDBY_RECORDS.of(self.app)
-        values = KvStore(self.servers).view(key)
+        values = self.session.store.view(key)
         stored = values.get(key) or StandbyRecord()
         if (stored.generation, StandbySettings.of(stored)) != (before.generation, StandbySettings.of(before)):
             raise self._conflict()
@@ -110,22 +100,22 @@ class StandbyVolumes:
     def change_settings(self, settings: StandbySettings) -> None:
         """Store the settings within the record's generation. The agents watch the record. Raises RefusedError."""
         key = keys.STANDBY_RECORDS.of(self.app)
-        values = KvStore(self.servers).view(key)
+        values = self.session.store.view(key)
         if (record := values.get(key)) and StandbySettings.of(record) != settings:
             self._transact([Put(key, settings.applied_to(record), index=values.index(key))])
 
     def apply(self, record: StandbyRecord, hosts: Iterable[str]) -> None:
         """Apply the record on these hosts immediately. The agents on other hosts apply it when they read it from Consul."""
         for host in dict.fromkeys(filter(None, hosts)):
-            apply_on_host(self.fleet[host], self.app, record, self.report)
+            apply_on_host(self.session[host], self.app, record, self.session.report)
 
     def stage(self, host: str, name: str, directory: str = "") -> None:
         """Prepare a new copy of a volume in the host's image: from a directory among its volumes, or an empty one."""
-        run_standby(self.fleet[host], calls.STANDBY_STAGE, StandbyImport(self.app, name, directory), self.report)
+        run_standby(self.session[host], calls.STANDBY_STAGE, StandbyImport(self.app, name, directory), self.session.report)
 
     def run(self, host: str, row: VolumeCall, name: str) -> None:
         """Make a call for one volume of the host's image."""
-        run_standby(self.fleet[host], row, StandbyVolume(self.app, name), self.report)
+        run_standby(self.session[host], row, StandbyVolume(self.app, name), self.session.report)
 
     @contextmanager
     def holding(
@@ -139,29 +129,31 @@ class StandbyVolumes:
             wait: Whether to wait until the host confirms that the volumes are unused.
             is_serving: Whether the services could run on the host if the volumes were not held.
         """
-        stored = PlacementStore(self.servers).all()
+        stored = PlacementStore(self.session.store).all()
         hold = self.new_hold((stored.get(name, Placement(name, host)) for name in names), lock)
         unfinished = [name for name, placement in stored.items() if placement.hold in PERSISTENT_HOLDS]
         hold.take(host, command=self.command, reason=self.command, is_serving=is_serving, skip=unfinished)
         with hold.lifted_afterwards(on_failure=partial(self._undo_hold, hold)):
             if wait:
                 if services := self.survey.services_of_all(names):
-                    self.report(f"{host}: stopping {', '.join(services)}")
+                    self.session.report(f"{host}: stopping {', '.join(services)}")
                 for name in names:
                     users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
                     # No progress is reported, because the timeout error lists the remaining users.
-                    wait_until_unused(self.fleet[host], name, users, lambda _: None)
+                    wait_until_unused(self.session[host], name, users, lambda _: None)
             yield hold
 
     def _undo_hold(self, hold: Hold) -> None:
         try:
             hold.lift()
         except NexusError as error:
-            self.report(f"{', '.join(hold.placements)}: may still be held ({error.first_line}); run the same command again")
+            self.session.report(
+                f"{', '.join(hold.placements)}: may still be held ({error.first_line}); run the same command again"
+            )
 
     def new_hold(self, placements: Iterable[Placement], lock: ApplicationLock) -> Hold:
         """Return a hold on some of the application's volumes, which is not taken yet."""
-        return Hold(self.servers, lock, placements, self._conflict())
+        return Hold(self.session.store, lock, placements, self._conflict())
 
     def forget(self, names: Collection[str], *, retain: bool, keeps_hosts: bool = False) -> StandbyRecord:
         """Remove volumes from the record, apply the new record on its reachable hosts, and return it.
@@ -185,7 +177,7 @@ class StandbyVolumes:
     def wait_until_current(self) -> None:
         """Wait until the standby, if there is one, has everything that was written so far."""
         if (record := self.read_record()).standby:
-            flush(self.fleet[record.active], self.app, self.report)
+            flush(self.session[record.active], self.app, self.session.report)
 
     def warn_unless_current(self) -> None:
         """Wait until the standby has caught up, and report a failure as a warning.
@@ -195,12 +187,12 @@ class StandbyVolumes:
         try:
             self.wait_until_current()
         except HostError as error:
-            self.report(f"warning: {error.first_line}; inv status shows when it has caught up")
+            self.session.report(f"warning: {error.first_line}; inv status shows when it has caught up")
 
     def _transact(self, writes: Sequence[Put]) -> None:
         with self.locked() as lock:
             try:
-                KvStore(self.servers).transact((lock.fence, *writes))
+                self.session.store.transact((lock.fence, *writes))
             except KvConflictError as error:
                 raise self._conflict() from error
 
@@ -241,7 +233,7 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
         volumes.new_hold((Placement(name, plan.active) for name in plan.lifted), lock).lift()
         if not (plan.volumes or plan.exported):
             return
-        images = fetch_images((volumes.fleet[host] for host in plan.addresses), plan.app, ())
+        images = fetch_images((volumes.session[host] for host in plan.addresses), plan.app, ())
         hosts = replace(record, active=plan.active, standby=plan.standby, addresses=plan.addresses, retains_copies=False)
         if plan.settings:  # before any volume joins, so that `standby: async` never holds a response
             hosts = plan.settings.applied_to(hosts)
@@ -265,7 +257,7 @@ def _stage_data(volumes: StandbyVolumes, plan: StandbyPlan) -> list[tuple[Volume
     The host is inspected again first: its state may have changed since the plan, but cannot change during the hold.
     """
     host = plan.active
-    if not (image := fetch_images([volumes.fleet[host]], plan.app, plan.volumes).get(host)):
+    if not (image := fetch_images([volumes.session[host]], plan.app, plan.volumes).get(host)):
         raise HostError(host, "cannot inspect its volumes", "run the same command again")
     stored: Mapping[str, Storage] = image.volumes
     commits = []

@@ -77,17 +77,17 @@ def salvage_files(volumes: StandbyVolumes, volume: str, files: Mapping[str, Sequ
         RefusedError: An interrupted command holds the volume.
     """
     with volumes.locked():
-        placement, record = PlacementStore(volumes.servers).get(volume), volumes.read_record()
+        placement, record = PlacementStore(volumes.session.store).get(volume), volumes.read_record()
         if volume not in record.volumes or (placement and placement.hold is not None):
             problem = f"{volume} is held by another command, or no longer has a standby"
             raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, "inv volume.list")
-        results = [r for host in files for r in _copy(volumes, volumes.fleet[host], record.active, files[host])]
+        results = [r for host in files for r in _copy(volumes, volumes.session[host], record.active, files[host])]
     volumes.warn_unless_current()
     return results
 
 
 def _copy(volumes: StandbyVolumes, source: Remote, active: str, files: Sequence[StrandedFile]) -> list[FileResult]:
-    app, target, output = volumes.app, volumes.fleet[active], bytearray()
+    app, target, output = volumes.app, volumes.session[active], bytearray()
 
     def send(write: Callable[[bytes], None]) -> None:
         ended = stream_call(source, calls.SALVAGE_PACK, StandbyImage(app), data=[_encode_lines(files)], on_chunk=write)
@@ -103,7 +103,7 @@ def _copy(volumes: StandbyVolumes, source: Remote, active: str, files: Sequence[
         with parsing_host_data(active, "the copied files"):
             results = [decode(FileResult, line) for line in bytes(output).split(b"\n")[:-1]]
         if handled := [result.file for result in results if result.outcome is not Outcome.FAILED]:
-            run_standby(source, calls.SALVAGE_FORGET, StandbyImage(app), volumes.report, [_encode_lines(handled)])
+            run_standby(source, calls.SALVAGE_FORGET, StandbyImage(app), volumes.session.report, [_encode_lines(handled)])
     return results
 
 

@@ -50,7 +50,7 @@ class VolumeWithStandby(Volume):
     def stage(self, host: str, copy_id: str) -> None:
         if volumes := self._active_image(host):
             volumes.stage(host, self.name, f".incoming-{self.name}-{copy_id}")
-            run_volume_script(self.context.fleet[host], "clean", self.name)
+            run_volume_script(self.context.session[host], "clean", self.name)
 
     @override
     def commit(self, host: str, copy_id: str) -> None:
@@ -72,16 +72,16 @@ class VolumeWithStandby(Volume):
     def move(self, host: str, *, yes: bool, accept_risk: str) -> None:
         """Move all standby volumes of the application, and wait for their services and their standby."""
         context, name = self.context, self.name
-        require_host(context.fleet.cluster, host)
-        volumes, workload = self._volumes, fetch_services_health(context.servers).workload
+        require_host(context.session.cluster, host)
+        volumes, workload = self._volumes, fetch_services_health(context.session).workload
         planned = plan_standby_move(volumes.fetch_state(workload, context.survey.free), host)
         names = planned.record.volumes
         if name not in names and planned.kind is not MoveKind.ADOPT:
             problem = f"{name} is an old copy in a standby image, or has not finished joining the standby volumes"
             raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, f"deploy the application {self.app} again")
-        backups = fetch_backup_health(context.servers) if planned.kind is MoveKind.PROMOTE else None
+        backups = fetch_backup_health(context.session.store) if planned.kind is MoveKind.PROMOTE else None
         copied_at = copy_times(planned.state.images.get(host), names)
-        newer = find_newer_backups(context.fleet.cluster, backups, planned.record.active, copied_at)
+        newer = find_newer_backups(context.session.cluster, backups, planned.record.active, copied_at)
         print_warnings(describe_missing_releases(volumes, planned))
         accepted = review_risks(planned.risks(time.time(), newer), accept_risk, yes=yes)
         if planned.kind is not MoveKind.STAY:

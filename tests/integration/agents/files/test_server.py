@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from fabfile.session.consul_client.acl_policies import token_rules
+from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.service_files import store_files
 from fabfile.session.workspace.vault.credentials import service_files_key
 from nexus_agents.common.consul import Consul, ConsulError, set_operation
@@ -82,7 +83,7 @@ def managers(running: Managers) -> Managers:
     running.root.transact([{"Verb": "delete-tree", "Key": keys.ROOT}])
     running.put(keys.DESIRED_HOSTS, DesiredHosts(range="127.0.0.0/16", hosts=HOSTS))
     running.put(keys.DESIRED_SERVICES, DesiredServices(services={"web": SPEC}))
-    store_files(running.servers, {PATH: CONTENT, LOGIN: CONTENT}, SECRETS)
+    store_files(KvStore(running.servers), {PATH: CONTENT, LOGIN: CONTENT}, SECRETS)
     return running
 
 
@@ -116,7 +117,7 @@ def test_token_cannot_write_or_read_what_workers_report(managers: Managers) -> N
 
 
 def test_swapped_value_is_not_sent(managers: Managers) -> None:
-    store_files(managers.servers, {PATH: b"another service's".ljust(len(CONTENT))}, SECRETS)
+    store_files(KvStore(managers.servers), {PATH: b"another service's".ljust(len(CONTENT))}, SECRETS)
     assert managers.server.answer(TOKENS["eligible"], LOCAL, PATH)[0] is HTTPStatus.SERVICE_UNAVAILABLE
 
 

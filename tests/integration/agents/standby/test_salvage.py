@@ -217,7 +217,9 @@ def hosts(pair: Pair, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
         (tmp_path / "hosts.yml").write_text("cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\n")
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
-        monkeypatch.setattr("fabfile.storage.volumes.commands.Fleet", lambda _: connect(hosts.fleet.cluster, hosts.consul))
+        monkeypatch.setattr(
+            "fabfile.storage.volumes.commands.Session", lambda _: connect(hosts.session.cluster, hosts.consul)
+        )
         yield hosts
 
 

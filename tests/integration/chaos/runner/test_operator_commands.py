@@ -22,8 +22,8 @@ FAKE_INV = "import sys; print('inv', *sys.argv[1:3]); sys.exit({})"
 
 def make_commands(directory: Path, *program: str, reload_tokens: Any = lambda: None) -> OperatorCommands:
     run = DrillRun(CLUSTER, plan("reboot-host", "w1"), lambda *_: None, started_at=0.0)
-    fleet: Any = SimpleNamespace(reload_tokens=reload_tokens)
-    return OperatorCommands(run, fleet, program, directory / "drill.snap", lambda: None)
+    session: Any = SimpleNamespace(reload_tokens=reload_tokens)
+    return OperatorCommands(run, session, program, directory / "drill.snap", lambda: None)
 
 
 def test_command_that_cannot_run_is_recorded_as_problem(tmp_path: Path) -> None:

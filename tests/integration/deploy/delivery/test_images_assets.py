@@ -12,8 +12,8 @@ from fabfile.config.services import parser
 from fabfile.deploy.delivery.images import extract_assets
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.session import images as session_images
+from fabfile.session.context import Session
 from fabfile.session.ssh import host_call
-from fabfile.session.ssh.fleet import Fleet
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
@@ -55,10 +55,10 @@ def test_assets_are_extracted_and_missing_image_is_skipped(tmp_path: Path, monke
         host = remote.host
         worker = Host(host.name, host.ssh, ("worker",), port=host.port, user=host.user, key=host.key)
         cluster = Cluster("c", (worker,), tmp_path / "hosts.yml", tmp_path, "c", ssh=remote.cluster.ssh)
-        with Fleet(cluster) as fleet:
+        with Session(cluster) as session:
             for before in ("x:1", "x:gone"):
                 published = Published(services={"web": make_spec(image=before, assets="/a")})
-                extract_assets(fleet, services, [worker], published, progress)
+                extract_assets(session, services, [worker], published, progress)
     assert (tmp_path / "log").read_text().splitlines() == ["assets web x:1 /a", "assets web x:2 /a", "assets web x:2 /a"]
     expected = ("extracted the assets of web", "FAILED web: x:gone: manifest unknown; skipped")
     assert progress.lines == [f"{host.name} {line}" for line in expected]

@@ -30,7 +30,7 @@ from fabfile.deploy.delivery.resolve_images import resolve_service_images
 from fabfile.deploy.delivery.transfer import deliver
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.progress_views import ConsoleProgress
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from fabfile.session.workspace.vault.service_secrets import require_secrets, set_secret
 from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -66,9 +66,9 @@ esac
 
 @dataclass
 class DockerPair:
-    """A one-worker fleet. `local` and `remote` are the directories of the operator's and the worker's fake Docker."""
+    """A one-worker session. `local` and `remote` are the directories of the operator's and the worker's fake Docker."""
 
-    fleet: Fleet
+    session: Session
     local: Path
     remote: Path
     messages: list[str]
@@ -79,11 +79,13 @@ class DockerPair:
         services = parser.parse_services(f"services: {{web: {{{fields}}}}}", self.local / "services.yml")
         services = replace(services, pulled_at=pulled_at)
         host_facts = {"m1": bare_facts(**{"docker": "ready", **facts})}
-        return resolve_service_images(self.fleet, services, host_facts, published or Published(), self.messages.append)
+        return resolve_service_images(
+            self.session.reporting_to(self.messages.append), services, host_facts, published or Published()
+        )
 
     def plan(self, fields: str) -> DeliveryPlan:
         facts = {"m1": bare_facts(docker="ready")}
-        return plan_delivery(self.fleet, facts.keys(), facts, Published(), ApplicationBuild(*self.resolve(fields)))
+        return plan_delivery(self.session, facts.keys(), facts, Published(), ApplicationBuild(*self.resolve(fields)))
 
 
 @pytest.fixture
@@ -110,8 +112,8 @@ def dockers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[DockerP
         host = remote.host
         worker = Host(host.name, host.ssh, ("worker",), port=host.port, user=host.user, key=host.key)
         cluster = Cluster("c", (worker,), tmp_path / "hosts.yml", tmp_path / "app/state/c", "c", ssh=remote.cluster.ssh)
-        with Fleet(cluster) as fleet:
-            yield DockerPair(fleet, local_dir, remote_dir, [])
+        with Session(cluster) as session:
+            yield DockerPair(session, local_dir, remote_dir, [])
 
 
 def log(directory: Path) -> list[str]:
@@ -177,12 +179,12 @@ def test_worker_builds_if_the_local_docker_lacks_buildx(dockers: DockerPair) -> 
 @pytest.mark.parametrize("on_worker", [False, True])
 def test_build_secret_reaches_docker_but_no_argument_or_message(dockers: DockerPair, on_worker: bool) -> None:
     value, builder = "it's $HOME\n\tsecond line é\n", dockers.remote if on_worker else dockers.local
-    set_secret(dockers.fleet.cluster, "NPM", value, at=1)
+    set_secret(dockers.session.cluster, "NPM", value, at=1)
     if on_worker:
         (dockers.local / "no-buildx").touch()
     (builder / "broken").touch()
     with pytest.raises(NexusError) as failure:
-        deliver(dockers.fleet, dockers.plan("build: {secrets: {npm.rc: NPM}}"), {}, ConsoleProgress())
+        deliver(dockers.session, dockers.plan("build: {secrets: {npm.rc: NPM}}"), {}, ConsoleProgress())
     assert failure.value.message.splitlines()[1:] == ["<npm.rc>", " <npm.rc>", "no such stage"]
     assert (builder / "secret").read_text() == f"1 {value}"
     assert "--secret=id=npm.rc,env=BUILD_SECRET_0" in "".join(log(builder))
@@ -192,7 +194,7 @@ def test_build_secret_reaches_docker_but_no_argument_or_message(dockers: DockerP
 def test_missing_build_secret_is_an_input_error(dockers: DockerPair) -> None:
     services = parser.parse_services("services: {web: {build: {secrets: [NPM]}}}", dockers.local / "services.yml")
     with pytest.raises(InputError, match=r"services.web.build: the secret NPM is not set"):
-        require_secrets(dockers.fleet.cluster, services)
+        require_secrets(dockers.session.cluster, services)
 
 
 def test_missing_local_image_is_reported(dockers: DockerPair) -> None:
@@ -213,14 +215,14 @@ def test_upload_skips_shared_layers_and_falls_back_to_all(dockers: DockerPair) -
     images = dockers.plan("image: 'tool:1', local: true")
     (dockers.remote / "held").touch()
     (dockers.remote / "image.json").write_text('["sha256:aa", "sha256:cc"]\n')
-    deliver(dockers.fleet, images, {}, ConsoleProgress())
+    deliver(dockers.session, images, {}, ConsoleProgress())
     assert "save -- sha256:1" in log(dockers.local)  # this Docker cannot push
     assert f"tag -- sha256:1 {images.transfers[0].artifact.name}-amd64" in log(
         dockers.local
     )  # so that the next build retains it
     assert loaded(dockers) == [b"upper"]
     (dockers.remote / "refuses").touch()
-    deliver(dockers.fleet, images, {}, ConsoleProgress())
+    deliver(dockers.session, images, {}, ConsoleProgress())
     assert loaded(dockers) == [b"lower", b"upper"]
 
 
@@ -326,7 +328,7 @@ def test_worker_pulls_the_planned_base_image_and_limits_its_cache(
     [(name, build)] = dockers.resolve("build: .", pulled_at=1)[1].origins.items()
     assert isinstance(build, WorkerBuild)
     with pytest.raises(NexusError):  # the fake builds nothing
-        images.build_on_worker(dockers.fleet["m1"], name, build, ConsoleProgress())
+        images.build_on_worker(dockers.session["m1"], name, build, ConsoleProgress())
     calls = [line.partition(" --force")[0] for line in log(dockers.remote) if line.startswith(("pull", "tag", "build"))]
     assert calls == [f"pull --quiet base:1@{NEW}", f"tag base:1@{NEW} base:1", "build", "builder prune --all"]
 
@@ -341,7 +343,7 @@ def test_rolled_back_tag_keeps_its_digest(dockers: DockerPair, monkeypatch: pyte
 def release(dockers: DockerPair, fields: str, published: Published, *, pull: bool = False) -> ServiceSpec:
     services = parser.parse_services(f"services: {{web: {{{fields}}}}}", dockers.local / "services.yml")
     facts = {"m1": bare_facts(docker="ready")}
-    built = build_application(dockers.fleet, replace(services, pulled_at=int(pull)), facts, published, SECRETS, print)
+    built = build_application(dockers.session, replace(services, pulled_at=int(pull)), facts, published, SECRETS)
     return built.services.service("web").spec()
 
 
@@ -416,17 +418,17 @@ def test_deploy_that_installs_docker_pins_the_tag(dockers: DockerPair, monkeypat
     answer_lookups(monkeypatch, OLD, OLD)
     configured = parser.parse_services(f"services: {{web: {{image: app, pull: {pull}}}}}", dockers.local / "services.yml")
     facts = {"m1": bare_facts(docker="none")}
-    planned = build_application(dockers.fleet, configured, facts, Published(), SECRETS, print)
+    planned = build_application(dockers.session, configured, facts, Published(), SECRETS)
     assert planned.unresolved_tags == {"app"}
-    services = resolve_remaining_tags(dockers.fleet, planned, facts, ["m1"], print).services
+    services = resolve_remaining_tags(dockers.session, planned, facts, ["m1"], print).services
     first = services.service("web").spec()
     assert (first.image, deploy(dockers, f"image: app, pull: {pull}", first)) == (f"app@{OLD}", first)
 
 
 def test_build_context_with_state_directory_is_refused(dockers: DockerPair) -> None:
     """A Dockerfile-specific ignore file is not enough, because not every builder reads it."""
-    context_dir, fields = dockers.fleet.cluster.state.parents[1], "build: {context: ../app, dockerfile: %s/Dockerfile}"
-    dockers.fleet.cluster.state.mkdir(parents=True, exist_ok=True)
+    context_dir, fields = dockers.session.cluster.state.parents[1], "build: {context: ../app, dockerfile: %s/Dockerfile}"
+    dockers.session.cluster.state.mkdir(parents=True, exist_ok=True)
     (context_dir / "docker").mkdir()
     state = "state"
     with pytest.raises(NexusError, match="with the cluster's secrets") as caught:

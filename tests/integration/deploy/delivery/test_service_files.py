@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -28,6 +28,7 @@ from fabfile.deploy.delivery.model import describe_host
 from fabfile.deploy.delivery.service_files import install_service_files, prune_service_files, store_service_files
 from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.service_files import read_files, store_files
+from fabfile.session.context import Session
 from fabfile.session.facts.model import Facts, FileFact
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import DesiredHosts
@@ -38,6 +39,7 @@ from nexus_agents.worker.files import staging
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
+from tests.support.sessions import StubSession
 from tests.unit.deploy.delivery.test_file_contents import vault
 from tests.unit.deploy.delivery.test_file_contents_balancer_secrets import PAIR
 
@@ -74,7 +76,7 @@ class DirectoryHost:
         return bare_facts(files={name: fact(path) for name, path in self.files().items()})
 
 
-class Fleet(dict[str, DirectoryHost]):
+class Site(dict[str, DirectoryHost]):
     """Two workers and a load balancer. Version N of a service has the secret `password-N` and a file with `conf-N`."""
 
     def __init__(self, directory: Path, api: Api) -> None:
@@ -84,15 +86,18 @@ class Fleet(dict[str, DirectoryHost]):
         self.published, self.progress = Published(), Mock()
         KvStore(self.servers).delete_prefix(keys.SERVICE_FILES)
 
+    def open(self) -> Session:
+        return StubSession(self.cluster, self).via(self.servers)
+
     def plan(self, services: Services | None = None, value: str = "undeployed") -> ServiceFilesPlan:
         facts = {name: host.facts() for name, host in self.items()}
         return plan_service_files(self.cluster, facts, self.published, secrets_with(value), services)
 
     def apply(self, plan: ServiceFilesPlan, value: str = "undeployed") -> None:
-        fleet: Any = self
-        store_service_files(self.servers, plan, secrets_with(value))
-        install_service_files(fleet, self.servers, plan, secrets_with(value), self.progress)
-        prune_service_files(fleet, self.servers, plan, self.published, secrets_with(value), self.progress)
+        session = self.open()
+        store_service_files(KvStore(self.servers), plan, secrets_with(value))
+        install_service_files(session, plan, secrets_with(value), self.progress)
+        prune_service_files(session, plan, self.published, secrets_with(value), self.progress)
 
     def deploy(
         self, n: int, *active: ServiceSpec, previous: tuple[ServiceSpec, ...] = (), app: str = "default", **entry: Any
@@ -131,168 +136,168 @@ def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, api: Api) -> Fleet:
-    return Fleet(tmp_path, api)
+def site(tmp_path: Path, api: Api) -> Site:
+    return Site(tmp_path, api)
 
 
-def test_new_hosts_get_the_deployed_versions_from_consul(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_hosts_get_the_deployed_versions_from_consul(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """No other host has them, and the secret has been set to a value that was never deployed."""
-    good = fleet.deploy(1)
-    fleet.deploy(3, good, fleet.deploy(2, good), **ROUTE)
-    fleet.wipe()
-    plan = fleet.plan()
+    good = site.deploy(1)
+    site.deploy(3, good, site.deploy(2, good), **ROUTE)
+    site.wipe()
+    plan = site.plan()
     assert plan.lines == ["+ secrets of default-web, a.conf of default-web to w1, w2", "+ certificate of example.org to lb"]
-    fleet.apply(plan)
-    assert (fleet.holders(b"undeployed"), fleet.holders(b"password-3")) == ([], ["w1", "w2", "lb"])
-    monkeypatch.setattr(staging, "UPLOAD_DIR", f"{fleet['w2'].root}{SERVICES_DIR}")
+    site.apply(plan)
+    assert (site.holders(b"undeployed"), site.holders(b"password-3")) == ([], ["w1", "w2", "lb"])
+    monkeypatch.setattr(staging, "UPLOAD_DIR", f"{site['w2'].root}{SERVICES_DIR}")
     files = staging.collect(good, "/nonexistent")
     assert (files.variables, list(files.contents.values())) == ({"PW": "password-1"}, [b"conf-1"])
     assert staging.secret_values(f"{good.name}.2", "/nonexistent") == {"password-1", "password-2", "password-3"}
     for host, modes in (("w1", {0o700, 0o600}), ("lb", {0o750, 0o440})):
-        assert {path.stat().st_mode & 0o777 for path in (fleet[host].root / "etc/nexus").rglob("*")} == modes
+        assert {path.stat().st_mode & 0o777 for path in (site[host].root / "etc/nexus").rglob("*")} == modes
 
 
-def test_rotated_secret_is_removed_once_no_instance_uses_it(fleet: Fleet) -> None:
+def test_rotated_secret_is_removed_once_no_instance_uses_it(site: Site) -> None:
     """A rollback keeps the current value, so it needs only the earlier file."""
-    first = fleet.deploy(1)
-    fleet.deploy(2, first)
-    assert (fleet.holders(b"password-1"), len(fleet.stored_keys())) == (["w1", "w2"], 4)
-    fleet.deploy(2, previous=(first,))
-    assert (fleet.holders(b"password-1"), fleet.holders(b"conf-1"), len(fleet.stored_keys())) == ([], ["w1", "w2"], 3)
-    fleet.deploy(2)
-    assert (fleet.holders(b"conf-1"), len(fleet.stored_keys())) == ([], 2)
+    first = site.deploy(1)
+    site.deploy(2, first)
+    assert (site.holders(b"password-1"), len(site.stored_keys())) == (["w1", "w2"], 4)
+    site.deploy(2, previous=(first,))
+    assert (site.holders(b"password-1"), site.holders(b"conf-1"), len(site.stored_keys())) == ([], ["w1", "w2"], 3)
+    site.deploy(2)
+    assert (site.holders(b"conf-1"), len(site.stored_keys())) == ([], 2)
 
 
-def test_wider_labels_do_not_spread_an_earlier_secret(fleet: Fleet) -> None:
-    first = fleet.deploy(1, labels=TRUSTED)
-    fleet.deploy(2, previous=(first,), secrets={})
-    assert fleet.holders(b"password-1") == ["w1"]
+def test_wider_labels_do_not_spread_an_earlier_secret(site: Site) -> None:
+    first = site.deploy(1, labels=TRUSTED)
+    site.deploy(2, previous=(first,), secrets={})
+    assert site.holders(b"password-1") == ["w1"]
 
 
-def test_narrower_labels_remove_the_secret_once_no_revert_needs_it(fleet: Fleet) -> None:
-    first = fleet.deploy(1)
-    fleet.deploy(2, first, labels=TRUSTED)
-    assert (fleet.holders(b"password-1"), fleet.holders(b"password-2")) == (["w1", "w2"], ["w1"])
-    fleet.deploy(2, previous=(first,), labels=TRUSTED)
-    assert fleet["w2"].files() == {}
+def test_narrower_labels_remove_the_secret_once_no_revert_needs_it(site: Site) -> None:
+    first = site.deploy(1)
+    site.deploy(2, first, labels=TRUSTED)
+    assert (site.holders(b"password-1"), site.holders(b"password-2")) == (["w1", "w2"], ["w1"])
+    site.deploy(2, previous=(first,), labels=TRUSTED)
+    assert site["w2"].files() == {}
 
 
-def test_spec_from_a_workers_disk_gets_it_no_secret(fleet: Fleet) -> None:
-    spec = fleet.deploy(1, labels=TRUSTED)
+def test_spec_from_a_workers_disk_gets_it_no_secret(site: Site) -> None:
+    spec = site.deploy(1, labels=TRUSTED)
     forged = replace(spec, labels={}, unverified=True)
-    fleet.published = replace(fleet.published, versions=ServiceVersions((forged,)))
-    assert not fleet.plan().has_work
+    site.published = replace(site.published, versions=ServiceVersions((forged,)))
+    assert not site.plan().has_work
 
 
-def test_application_changes_only_its_own_files(fleet: Fleet) -> None:
+def test_application_changes_only_its_own_files(site: Site) -> None:
     """The other application has installed its files, but has not published them yet."""
-    fleet.deploy(1, app="blog")
-    fleet.published = Published()
-    fleet.deploy(2, app="shop")
-    removal = fleet.plan(Services(app="shop"))
-    fleet.published = replace(fleet.published, services={})
-    fleet.apply(removal)
-    assert (fleet.holders(b"password-1"), fleet.holders(b"password-2")) == (["w1", "w2"], [])
-    assert {key.split("/")[1] for key in fleet.stored_keys()} == {"blog"}
+    site.deploy(1, app="blog")
+    site.published = Published()
+    site.deploy(2, app="shop")
+    removal = site.plan(Services(app="shop"))
+    site.published = replace(site.published, services={})
+    site.apply(removal)
+    assert (site.holders(b"password-1"), site.holders(b"password-2")) == (["w1", "w2"], [])
+    assert {key.split("/")[1] for key in site.stored_keys()} == {"blog"}
 
 
-def test_host_that_loses_its_role_loses_its_files(fleet: Fleet) -> None:
-    fleet.deploy(1, **ROUTE)
-    fleet.cluster = replace(fleet.cluster, hosts=(HOSTS[0], *(replace(host, roles=("manager",)) for host in HOSTS[1:])))
-    fleet.apply(fleet.plan())
-    assert fleet.holders(b"password-1") == ["w1"]
+def test_host_that_loses_its_role_loses_its_files(site: Site) -> None:
+    site.deploy(1, **ROUTE)
+    site.cluster = replace(site.cluster, hosts=(HOSTS[0], *(replace(host, roles=("manager",)) for host in HOSTS[1:])))
+    site.apply(site.plan())
+    assert site.holders(b"password-1") == ["w1"]
 
 
-def test_nothing_is_pruned_while_the_versions_are_unknown(fleet: Fleet) -> None:
-    fleet.deploy(1)
-    fleet.published = Published()
-    fleet.apply(fleet.plan())
-    assert (fleet.holders(b"password-1"), len(fleet.stored_keys())) == (["w1", "w2"], 2)
+def test_nothing_is_pruned_while_the_versions_are_unknown(site: Site) -> None:
+    site.deploy(1)
+    site.published = Published()
+    site.apply(site.plan())
+    assert (site.holders(b"password-1"), len(site.stored_keys())) == (["w1", "w2"], 2)
 
 
-def test_altered_files_are_repaired(fleet: Fleet) -> None:
-    fleet.deploy(1)
-    [path] = (path for path in fleet["w1"].files() if ".secrets-" in path)
-    fleet["w1"].files()[path].write_text("{")
-    fleet["w2"].files()[path].chmod(0o644)
-    assert list(fleet.plan().missing) == ["w1", "w2"]
-    fleet.apply(fleet.plan())
-    assert not fleet.plan().has_work
+def test_altered_files_are_repaired(site: Site) -> None:
+    site.deploy(1)
+    [path] = (path for path in site["w1"].files() if ".secrets-" in path)
+    site["w1"].files()[path].write_text("{")
+    site["w2"].files()[path].chmod(0o644)
+    assert list(site.plan().missing) == ["w1", "w2"]
+    site.apply(site.plan())
+    assert not site.plan().has_work
 
 
-def test_swapped_value_in_consul_is_not_installed_and_blocks_no_other_application(fleet: Fleet) -> None:
+def test_swapped_value_in_consul_is_not_installed_and_blocks_no_other_application(site: Site) -> None:
     """The value decrypts, but has another digest."""
-    fleet.deploy(1, app="blog", labels=TRUSTED)
-    fleet.deploy(2, app="shop")
-    store = KvStore(fleet.servers)
-    blog, shop = (key for key in fleet.stored_keys() if ".secrets-" in key)
+    site.deploy(1, app="blog", labels=TRUSTED)
+    site.deploy(2, app="shop")
+    store = KvStore(site.servers)
+    blog, shop = (key for key in site.stored_keys() if ".secrets-" in key)
     store.put(shop, store.view(blog).data(blog))
-    fleet.wipe()
-    fleet.apply(fleet.plan())
-    assert (fleet.holders(b"password-1"), fleet.holders(b"password-2")) == (["w1"], [])
-    assert "application shop" in fleet.progress.notice.call_args.args[1]
+    site.wipe()
+    site.apply(site.plan())
+    assert (site.holders(b"password-1"), site.holders(b"password-2")) == (["w1"], [])
+    assert "application shop" in site.progress.notice.call_args.args[1]
 
 
-def test_certificate_and_key_go_only_to_load_balancers(fleet: Fleet) -> None:
-    fleet.deploy(1, secrets={}, **ROUTE)
-    assert fleet.holders(b"password-1") == ["lb"]
+def test_certificate_and_key_go_only_to_load_balancers(site: Site) -> None:
+    site.deploy(1, secrets={}, **ROUTE)
+    assert site.holders(b"password-1") == ["lb"]
 
 
-def test_worker_gets_only_secrets_of_services_it_may_run(fleet: Fleet) -> None:
-    fleet.deploy(1, labels=TRUSTED)
-    assert fleet.holders(b"password-1") == ["w1"]
+def test_worker_gets_only_secrets_of_services_it_may_run(site: Site) -> None:
+    site.deploy(1, labels=TRUSTED)
+    assert site.holders(b"password-1") == ["w1"]
 
 
-def test_registry_login_goes_only_to_workers_that_pull_from_it(fleet: Fleet) -> None:
-    fleet.deploy(1, image="r.test/a", secrets={}, labels=TRUSTED)
-    assert fleet.holders(b'"auths": {"r.test": {"auth": "bWU6cGFzc3dvcmQtMQ=="}}') == ["w1"]
-    fleet.deploy(1, image="nginx", secrets={})
-    assert fleet.holders(b"auths") == []
+def test_registry_login_goes_only_to_workers_that_pull_from_it(site: Site) -> None:
+    site.deploy(1, image="r.test/a", secrets={}, labels=TRUSTED)
+    assert site.holders(b'"auths": {"r.test": {"auth": "bWU6cGFzc3dvcmQtMQ=="}}') == ["w1"]
+    site.deploy(1, image="nginx", secrets={})
+    assert site.holders(b"auths") == []
 
 
-def test_login_is_stored_with_its_digest_even_if_no_eligible_worker_is_up(fleet: Fleet) -> None:
-    store, path = KvStore(fleet.servers), f"{SERVICES_DIR}/default/r.test.login"
-    del fleet["w1"]
+def test_login_is_stored_with_its_digest_even_if_no_eligible_worker_is_up(site: Site) -> None:
+    store, path = KvStore(site.servers), f"{SERVICES_DIR}/default/r.test.login"
+    del site["w1"]
     for version, auth in ((1, b"bWU6cGFzc3dvcmQtMQ=="), (2, b"bWU6cGFzc3dvcmQtMg==")):
-        fleet.deploy(version, image="r.test/a", labels=TRUSTED)
-        content = read_files(fleet.servers, [path], secrets_with("x"))[path]
+        site.deploy(version, image="r.test/a", labels=TRUSTED)
+        content = read_files(KvStore(site.servers), [path], secrets_with("x"))[path]
         assert auth in content
         assert store.read(keys.LOGINS.of("default/r.test.login")) == file_digest(content)
-    fleet.deploy(2, image="nginx")
-    assert (store.list_keys(keys.LOGINS), read_files(fleet.servers, [path], secrets_with("x"))) == ([], {})
+    site.deploy(2, image="nginx")
+    assert (store.list_keys(keys.LOGINS), read_files(KvStore(site.servers), [path], secrets_with("x"))) == ([], {})
 
 
-def test_large_and_many_files_fit_consuls_limits_and_are_encrypted(fleet: Fleet) -> None:
+def test_large_and_many_files_fit_consuls_limits_and_are_encrypted(site: Site) -> None:
     contents = {f"/d/app/{n}": b"hunter2" * size for n, size in enumerate((0, 400_000, *[1] * 70))}
-    store_files(fleet.servers, contents, secrets_with("x"))
-    assert read_files(fleet.servers, contents, replace(secrets_with("y"), serial=9, gossip="rotated")) == contents
-    assert read_files(fleet.servers, contents, replace(secrets_with("x"), snapshots="another cluster")) == {}
+    store_files(KvStore(site.servers), contents, secrets_with("x"))
+    assert read_files(KvStore(site.servers), contents, replace(secrets_with("y"), serial=9, gossip="rotated")) == contents
+    assert read_files(KvStore(site.servers), contents, replace(secrets_with("x"), snapshots="another cluster")) == {}
 
 
-def supply_rollback(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, spec: ServiceSpec) -> None:
+def supply_rollback(site: Site, monkeypatch: pytest.MonkeyPatch, spec: ServiceSpec) -> None:
     hosts = Mock(DesiredHosts, hosts={host.name: describe_host(host) for host in HOSTS})
-    monkeypatch.setattr(previous_versions, "fetch_published", lambda _: replace(fleet.published, hosts=hosts))
+    monkeypatch.setattr(previous_versions, "fetch_published", lambda _: replace(site.published, hosts=hosts))
     monkeypatch.setattr(previous_versions, "Vault", lambda _: Mock(load=lambda: secrets_with("undeployed")))
-    previous_versions.supply_rollback(cast(Any, fleet), fleet.servers, spec, {n: host.facts() for n, host in fleet.items()})
+    previous_versions.supply_rollback(site.open(), spec, {n: host.facts() for n, host in site.items()})
 
 
-def test_rollback_installs_missing_files_unless_the_version_is_lost(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    first = fleet.deploy(1, secrets={})
-    fleet.deploy(2, previous=(first,))
-    fleet.wipe()
+def test_rollback_installs_missing_files_unless_the_version_is_lost(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = site.deploy(1, secrets={})
+    site.deploy(2, previous=(first,))
+    site.wipe()
     with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="source of default-web"):
-        supply_rollback(fleet, monkeypatch, replace(first, source_sha256="ab" * 32))
-    assert fleet.holders(b"conf-1") == []
-    supply_rollback(fleet, monkeypatch, first)
-    assert fleet.holders(b"conf-1") == ["w1", "w2"]
-    fleet.wipe()
-    KvStore(fleet.servers).delete_prefix(keys.SERVICE_FILES)
+        supply_rollback(site, monkeypatch, replace(first, source_sha256="ab" * 32))
+    assert site.holders(b"conf-1") == []
+    supply_rollback(site, monkeypatch, first)
+    assert site.holders(b"conf-1") == ["w1", "w2"]
+    site.wipe()
+    KvStore(site.servers).delete_prefix(keys.SERVICE_FILES)
     with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="a.conf"):
-        supply_rollback(fleet, monkeypatch, first)
+        supply_rollback(site, monkeypatch, first)
 
 
-def test_rollback_does_not_spread_an_earlier_secret_to_wider_labels(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    first = fleet.deploy(1, labels=TRUSTED)
-    fleet.deploy(2, previous=(first,), secrets={})
+def test_rollback_does_not_spread_an_earlier_secret_to_wider_labels(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = site.deploy(1, labels=TRUSTED)
+    site.deploy(2, previous=(first,), secrets={})
     with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="secrets of default-web on w2"):
-        supply_rollback(fleet, monkeypatch, replace(first, labels={}))
+        supply_rollback(site, monkeypatch, replace(first, labels={}))

@@ -17,9 +17,9 @@ from nexus_agents.protocol.delivery import Cause, DeliveryReport, Missing
 from nexus_agents.protocol.peers import FetchError
 from tests.support.messages import make_spec
 from tests.unit.deploy.delivery import test_transfer as unit_tests
-from tests.unit.deploy.delivery.test_transfer import ScriptedFleet, built
+from tests.unit.deploy.delivery.test_transfer import ScriptedSession, built
 
-fleet = unit_tests.fleet
+session = unit_tests.session
 
 
 @pytest.mark.parametrize(
@@ -34,58 +34,58 @@ fleet = unit_tests.fleet
     ],
 )
 def test_only_a_host_that_cannot_fetch_gets_another_upload(
-    fleet: ScriptedFleet, faults: dict[str, str], uploads: list[str]
+    session: ScriptedSession, faults: dict[str, str], uploads: list[str]
 ) -> None:
-    fleet.deliver(faults)
-    assert (fleet.uploads, all(host.has_images for host in fleet.values())) == (uploads, True)
+    session.deliver(faults)
+    assert (session.uploads, all(host.has_images for host in session.values())) == (uploads, True)
 
 
 @pytest.mark.parametrize("sizes", [(2 << 20,) * 3, (500 << 20, 1000, 1000)])
-def test_small_change_is_uploaded_to_each_host(fleet: ScriptedFleet, sizes: tuple[int, int, int]) -> None:
-    fleet.sizes = sizes
-    fleet.deliver({})
-    assert fleet.uploads == ["w1", "w2", "w3"]
+def test_small_change_is_uploaded_to_each_host(session: ScriptedSession, sizes: tuple[int, int, int]) -> None:
+    session.sizes = sizes
+    session.deliver({})
+    assert session.uploads == ["w1", "w2", "w3"]
 
 
 @pytest.mark.parametrize("host", ["w1", "w3"])
-def test_full_disk_stops_a_new_version(fleet: ScriptedFleet, host: str) -> None:
+def test_full_disk_stops_a_new_version(session: ScriptedSession, host: str) -> None:
     with pytest.raises(MultipleErrors, match=f"{host}: not enough disk space"):
-        fleet.deliver({host: FetchError.DISK_FULL})
-    assert fleet.uploads == ["w1"]
+        session.deliver({host: FetchError.DISK_FULL})
+    assert session.uploads == ["w1"]
 
 
-def test_full_disk_only_warns_for_a_published_version(fleet: ScriptedFleet, capsys: pytest.CaptureFixture[str]) -> None:
-    fleet.deliver({"w1": FetchError.DISK_FULL}, is_required=False)
-    assert (fleet.uploads, fleet["w3"].has_images) == (["w1", "w2"], True)
+def test_full_disk_only_warns_for_a_published_version(session: ScriptedSession, capsys: pytest.CaptureFixture[str]) -> None:
+    session.deliver({"w1": FetchError.DISK_FULL}, is_required=False)
+    assert (session.uploads, session["w3"].has_images) == (["w1", "w2"], True)
     assert "warning: w1 cannot get" in capsys.readouterr().err
 
 
-def test_error_explains_how_to_continue_without_a_lost_host(fleet: ScriptedFleet) -> None:
-    fleet["w1"].is_disconnected = True
+def test_error_explains_how_to_continue_without_a_lost_host(session: ScriptedSession) -> None:
+    session["w1"].is_disconnected = True
     with pytest.raises(MultipleErrors) as caught:
-        fleet.deliver({"w3": FetchError.DISK_FULL})
+        session.deliver({"w3": FetchError.DISK_FULL})
     assert ["service.deploy" in error.hint for error in caught.value.errors] == [True, False]
 
 
-def test_lost_host_is_not_tried_again(fleet: ScriptedFleet) -> None:
-    fleet["w1"].is_disconnected = True
-    fleet.deliver({}, is_required=False)
-    assert fleet.uploads == ["w2"]
+def test_lost_host_is_not_tried_again(session: ScriptedSession) -> None:
+    session["w1"].is_disconnected = True
+    session.deliver({}, is_required=False)
+    assert session.uploads == ["w2"]
 
 
-def test_new_worker_without_docker_gets_every_version_with_the_current_one_last(fleet: ScriptedFleet) -> None:
+def test_new_worker_without_docker_gets_every_version_with_the_current_one_last(session: ScriptedSession) -> None:
     old, new = built("1"), built("2", release_image="nexus.invalid/migrate:2")
-    fleet["w2"].has_images = True
-    plan = fleet.plan(new, old, built("3", unverified=True), new, docker="none")
+    session["w2"].has_images = True
+    plan = session.plan(new, old, built("3", unverified=True), new, docker="none")
     assert [item.artifact.build for item in plan.transfers] == [old.image, new.image, new.release_image]
-    assert not fleet.plan(old, make_spec(), docker="none").has_work
+    assert not session.plan(old, make_spec(), docker="none").has_work
 
 
-def test_applications_without_a_build_or_an_origin_are_named(fleet: ScriptedFleet) -> None:
+def test_applications_without_a_build_or_an_origin_are_named(session: ScriptedSession) -> None:
     specs = built("1", app="shop"), built("2", app="shop"), make_spec("cache", image="redis")
     for plan, reasons in (
-        (fleet.plan(*specs, machine="aarch64"), {(Reason.ARCHITECTURE, True)}),
-        (fleet.plan(*specs), {(Reason.NO_ORIGIN, False), (Reason.NO_ORIGIN, True)}),
+        (session.plan(*specs, machine="aarch64"), {(Reason.ARCHITECTURE, True)}),
+        (session.plan(*specs), {(Reason.NO_ORIGIN, False), (Reason.NO_ORIGIN, True)}),
     ):
         assert (plan.has_work, {(entry.reason, entry.need.is_current) for entry in plan.unavailable}) == (False, reasons)
         assert list(unavailable_warnings(plan.unavailable))[-1].endswith(": shop")
@@ -93,14 +93,13 @@ def test_applications_without_a_build_or_an_origin_are_named(fleet: ScriptedFlee
 
 @pytest.mark.parametrize(("is_up", "arrives"), [(True, True), (True, False), (False, False)])
 def test_second_copy_is_required_of_a_host_that_is_up(
-    fleet: ScriptedFleet, monkeypatch: pytest.MonkeyPatch, is_up: bool, arrives: bool
+    session: ScriptedSession, monkeypatch: pytest.MonkeyPatch, is_up: bool, arrives: bool
 ) -> None:
-    need = fleet.plan(built("1")).unavailable[0].need
+    need = session.plan(built("1")).unavailable[0].need
     failed = DeliveryReport(missing={need.artifact.id: Missing(cause=Cause.DISK_FULL)})
     reports = [DeliveryReport(), DeliveryReport(present=(need.artifact.id,)) if arrives else failed]
-    monkeypatch.setattr(transfer, "KvStore", lambda _: Mock(read=lambda *_: reports.pop(0)))
-    monkeypatch.setattr(transfer, "query_first_server", lambda *_: {need.host: False} if is_up else {})
+    cluster = Mock(store=Mock(read=lambda *_: reports.pop(0)), query=lambda _: {need.host: False} if is_up else {})
     monkeypatch.setattr(transfer, "_RETRY_PERIOD", -1)
     with pytest.raises(NexusError, match="fewer than two hosts") if is_up and not arrives else nullcontext():
-        transfer.wait_for_second_copies([], [need], print)
+        transfer.wait_for_second_copies(cluster, [need])
     assert len(reports) == (0 if is_up else 2)

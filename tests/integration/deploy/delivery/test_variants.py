@@ -23,7 +23,7 @@ from fabfile.deploy.delivery.planner import plan_delivery
 from fabfile.deploy.delivery.variants import name_version, published_variants
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.prepare_application import plan_application
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.codec import decode, encode
@@ -70,9 +70,9 @@ class Project:
         parsed = parse_services(f"services: {{{services}}}", self.directory / "services.yml")
         facts = {name: FACTS[name] for name in hosts}
         build = build_application(
-            Fleet(cluster), replace(parsed, app=app, pulled_at=int(pull)), facts, self.published, SECRETS, print
+            Session(cluster), replace(parsed, app=app, pulled_at=int(pull)), facts, self.published, SECRETS
         )
-        plan = plan_delivery(Fleet(cluster), hosts, facts, self.published, build)
+        plan = plan_delivery(Session(cluster), hosts, facts, self.published, build)
         self.stored |= {(host, item.artifact.name) for item in plan.transfers for host in item.targets}
         digests = {
             item.artifact.build: {item.artifact.arch: f"by {item.builder}"} for item in plan.transfers if item.builder
@@ -95,7 +95,7 @@ class Project:
         for name, text in files.items():
             (self.directory / name).write_text(text)
 
-    def missing(self, _fleet: Fleet, required: dict[str, list[str]], _facts: Any) -> dict[str, set[str]]:
+    def missing(self, _session: Session, required: dict[str, list[str]], _facts: Any) -> dict[str, set[str]]:
         return {host: {name for name in names if (host, name) not in self.stored} for host, names in required.items()}
 
 
@@ -117,7 +117,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     project = Project(tmp_path)
     monkeypatch.setattr("fabfile.deploy.delivery.planner.find_missing_images", project.missing)
-    monkeypatch.setattr("fabfile.deploy.delivery.resolve_images.pin_tags", lambda _fleet, services, *_: (services, ()))
+    monkeypatch.setattr("fabfile.deploy.delivery.resolve_images.pin_tags", lambda _session, services, *_: (services, ()))
     monkeypatch.setattr("fabfile.deploy.delivery.resolve_images.find_missing_images", project.missing)
     return project
 

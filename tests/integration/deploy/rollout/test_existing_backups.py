@@ -26,6 +26,7 @@ from tests.support.hosts.volume_hosts import can_mount, volume_hosts
 from tests.support.refusals import refused
 from tests.support.samples.plans import published_applications
 from tests.support.samples.replicated_volume import database_specs
+from tests.support.sessions import session_of
 from tests.unit.config.test_backups import BOTH, entry, services
 
 
@@ -82,33 +83,33 @@ def test_only_the_empty_disk_of_a_joining_worker_is_held(tmp_path: Path) -> None
             hosts.consul.put(keys.VOLUMES.of(name), {"host": host, "hold": None})
         users = services(**{name: entry(source=name) for name in volumes})
         hosts.consul.put(keys.BACKUP_POLICIES, to_data(published_applications(users, cluster=BOTH).backups))
-        guard_joining_workers([hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]], print)
+        guard_joining_workers(KvStore([hosts.session["m1"]]), [hosts.session["w1"], hosts.session["w2"]], print)
         assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]
 
 
 @pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
 def test_replicated_volume_is_held_only_if_no_member_has_data(tmp_path: Path) -> None:
     with volume_hosts(tmp_path) as hosts:
-        servers, workers = [hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]]
+        servers, workers = [hosts.session["m1"]], [hosts.session["w1"], hosts.session["w2"]]
         hosts.consul.put(keys.DESIRED_SERVICES, {"services": to_data(database_specs("w1", "w2", ""))})
         hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": None})
         hosts.volume_dir("w1", "data").mkdir(parents=True)
         hosts.volume_dir("w2", "data/rows").mkdir(parents=True)
-        assert hold_empty_directories(servers, workers[:1], ["data"]) == []
-        assert hold_empty_directories(servers, workers, ["data"]) == []
+        assert hold_empty_directories(KvStore(servers), workers[:1], ["data"]) == []
+        assert hold_empty_directories(KvStore(servers), workers, ["data"]) == []
         hosts.volume_dir("w2", "data").rename(tmp_path / "lost")
         hosts.volume_dir("w1", "data").rmdir()
-        assert hold_empty_directories(servers, workers, ["data"]) == ["data"]
+        assert hold_empty_directories(KvStore(servers), workers, ["data"]) == ["data"]
 
 
 @pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
 @pytest.mark.parametrize("is_placed", [False, True])
 def test_recovered_volume_cannot_start_empty_if_the_snapshot_has_no_marker(tmp_path: Path, is_placed: bool) -> None:
     with volume_hosts(tmp_path) as hosts:
-        servers, users = [hosts.fleet["m1"]], services(db=entry(source="data"))
+        servers, users = [hosts.session["m1"]], services(db=entry(source="data"))
         hosts.consul.put(keys.BACKUP_POLICIES, to_data(published_applications(users, cluster=BOTH).backups))
         if is_placed:
             hosts.consul.put(keys.VOLUMES.of("data"), {"host": "w1", "hold": None})
-        guard_recovered_volumes(servers, [hosts.fleet["w1"], hosts.fleet["w2"]], print)
+        guard_recovered_volumes(session_of(servers), [hosts.session["w1"], hosts.session["w2"]])
         marked = [host for host in ("w1", "w2") if KvStore(servers).list_keys(keys.VOLUME_MARKERS.of(host, "data"))]
         assert marked == (["w1"] if is_placed else ["w1", "w2"])

@@ -16,7 +16,7 @@ from fabfile.chaos.report import files
 from fabfile.observe.dashboard.collector import Collector, SharedState
 from fabfile.observe.dashboard.model.state import DashboardState
 from fabfile.observe.doctor.collect import OperatorFiles
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from fabfile.session.workspace.vault.store import Vault
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
@@ -40,9 +40,9 @@ def shared(consul: RealConsul, tmp_path: Path) -> Iterator[SharedState]:
     with sshd() as server:
         cluster = make_remote(server, tmp_path).cluster
         state = SharedState(DashboardState(cluster))
-        with Fleet(cluster) as fleet:
-            fleet["m1"].http = Api(consul)  # type: ignore[assignment]
-            collector = Collector(fleet, state, lambda: (OperatorFiles(), False))
+        with Session(cluster) as session:
+            session["m1"].http = Api(consul)  # type: ignore[assignment]
+            collector = Collector(session, state, lambda: (OperatorFiles(), False))
             collector.start()
             yield state
             collector.stop()
@@ -82,16 +82,16 @@ def test_token_created_by_the_first_deploy_is_picked_up(consul: RealConsul, tmp_
     """The first deploy may run while the page is open. Without its token, Consul would deny all requests."""
     with sshd() as server:
         cluster = make_remote(server, tmp_path).cluster
-        with Fleet(cluster) as fleet:
-            fleet["m1"].http = Api(consul)  # type: ignore[assignment]
+        with Session(cluster) as session:
+            session["m1"].http = Api(consul)  # type: ignore[assignment]
             shared = SharedState(DashboardState(cluster))
-            collector = Collector(fleet, shared, lambda: (OperatorFiles(), False))
+            collector = Collector(session, shared, lambda: (OperatorFiles(), False))
             collector.start()
             wait_for_state(shared, lambda state: state.diagnostics, 60)
-            assert fleet["m1"].token is None
+            assert session["m1"].token is None
             token = Vault(cluster.state).ensure(cluster).management
             collector.refresh()
-            wait_for_state(shared, lambda _: fleet["m1"].token == token, 30)
+            wait_for_state(shared, lambda _: session["m1"].token == token, 30)
             collector.stop()
 
 

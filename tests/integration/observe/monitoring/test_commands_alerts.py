@@ -23,13 +23,18 @@ from tests.sim.consul_model.backends import RealConsul
 from tests.support.alert_receivers import ReceivedRequests, http_receiver
 from tests.support.cli_types import RunCli
 from tests.support.consul.real_api import Api, real_consul
+from tests.support.sessions import StubSession
 
 OUTBOX_PATH = f"/v1/kv/{keys.ALERT_OUTBOX}?recurse"
 HOSTS = "cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager]}, w1: {ssh: 192.0.2.2, roles: [worker]}}\n"
 
 
-class FakeFleet(types.SimpleNamespace):
-    """A fleet whose managers use the real Consul, without SSH."""
+class FakeSession(StubSession):
+    """A session whose managers use the real Consul, without SSH."""
+
+    def __init__(self, cluster: Cluster, api: Api) -> None:
+        super().__init__(cluster, {})
+        self.api = api
 
     def probe(self, _: object) -> tuple[dict[str, object], list[object]]:
         return {}, []
@@ -60,14 +65,14 @@ def consul_port(consul: RealConsul, tmp_path: Path, receiver: ReceivedRequests, 
     consul.call("DELETE", f"/v1/kv/{keys.ROOT}?recurse")
 
     @contextmanager
-    def connect(cluster: Cluster) -> Iterator[Any]:
-        yield FakeFleet(cluster=cluster, api=Api(consul))
+    def connect(cluster: Cluster, **_: bool) -> Iterator[Any]:
+        yield FakeSession(cluster=cluster, api=Api(consul))
 
     (tmp_path / "hosts.yml").write_text(f"{HOSTS}alerts: {{webhook: {{url: '{receiver.address}'}}}}\n")
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
     monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "state"))
-    monkeypatch.setattr("fabfile.observe.monitoring.commands.Fleet", connect)
+    monkeypatch.setattr("fabfile.observe.monitoring.commands.Session", connect)
     return consul.port
 
 

@@ -17,9 +17,10 @@ from fabfile.operations.cluster.restore_plan import build_restore_archive
 from fabfile.session.consul_client import snapshots
 from fabfile.session.consul_client.acl_sync import sync_acls
 from fabfile.session.consul_client.api import Consul
+from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.ownership import read_ownership, require_owner, write_ownership
 from fabfile.session.consul_client.snapshot_format import parse_snapshot
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from fabfile.session.workspace.vault.store import Vault
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.ownership import OwnershipState
@@ -39,7 +40,7 @@ class Site:
         if secrets_of:
             shutil.copytree(secrets_of.state, self.state)
         self.cluster = replace(make_cluster(m1="manager"), state=self.state)
-        self.server: Any = Fleet(self.cluster)["m1"]
+        self.server: Any = Session(self.cluster)["m1"]
         self.server.http = Api(stack.enter_context(real_consul(directory, acl={"enabled": True, "default_policy": "allow"})))
         self.sync()
 
@@ -53,7 +54,7 @@ class Site:
         old = snapshots.open_own_snapshot(self.secrets, content, "file")
         snapshots.restore_snapshot(self.server, build_restore_archive(parse_snapshot(self.snapshot()), old, {}))
         self.sync()
-        return read_ownership([self.server]).state
+        return read_ownership(KvStore([self.server])).state
 
     def delete_keys(self) -> None:
         Consul(self.server).kv.delete(keys.ROOT, recurse=True)
@@ -68,11 +69,11 @@ def stack() -> Iterator[ExitStack]:
 def test_a_restore_neither_grants_nor_removes_ownership(stack: ExitStack, tmp_path: Path) -> None:
     production = Site(stack, tmp_path / "production")
     rehearsal = Site(stack, tmp_path / "rehearsal", secrets_of=production)
-    recovered = read_ownership([rehearsal.server])
+    recovered = read_ownership(KvStore([rehearsal.server]))
     assert recovered.state is OwnershipState.RECOVERED
-    require_owner([production.server])
+    require_owner(KvStore([production.server]))
     with refused(Refusal.NOT_OWNER):
-        require_owner([rehearsal.server])
+        require_owner(KvStore([rehearsal.server]))
     of_production, of_rehearsal = production.snapshot(), rehearsal.snapshot()
     assert rehearsal.restore(of_production) is OwnershipState.RECOVERED
     assert production.restore(of_rehearsal) is OwnershipState.OWNER
@@ -82,9 +83,9 @@ def test_a_restore_neither_grants_nor_removes_ownership(stack: ExitStack, tmp_pa
         assert site.restore(of_production) is state
 
     owner = replace(recovered, state=OwnershipState.OWNER, generation=5)
-    write_ownership([rehearsal.server], owner)
+    write_ownership(KvStore([rehearsal.server]), owner)
     rehearsal.restore(of_rehearsal)
-    assert read_ownership([rehearsal.server]) == owner
+    assert read_ownership(KvStore([rehearsal.server])) == owner
 
 
 def test_another_clusters_snapshot_is_refused(stack: ExitStack, tmp_path: Path) -> None:

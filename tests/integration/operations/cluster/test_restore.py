@@ -18,6 +18,7 @@ from fabfile.deploy.rollout.new_managers import read_service_keys, require_no_or
 from fabfile.operations.cluster.restore import restore_snapshot
 from fabfile.operations.cluster.restore_plan import RESTORE_EPOCH_GAP
 from fabfile.session.consul_client import snapshots
+from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.published_backups import publish_repositories
 from fabfile.session.consul_client.snapshot_format import parse_snapshot
 from fabfile.session.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP
@@ -49,7 +50,7 @@ def hosts(consul: RealConsul, tmp_path: Path) -> Iterator[VolumeHosts]:
     """One manager, two workers, and an empty KV store."""
     consul.call("DELETE", "/v1/kv/?recurse")
     with volume_hosts(tmp_path) as started:
-        started.fleet["m1"].http = Api(consul)  # type: ignore[assignment]
+        started.session["m1"].http = Api(consul)  # type: ignore[assignment]
         yield started
 
 
@@ -71,7 +72,7 @@ def cache_assignment(hosts: VolumeHosts, epoch: int, **services: Any) -> None:
 
 def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHosts, consul: RealConsul) -> None:
     """An instance registered after the snapshot stays registered, and a safety snapshot allows an undo."""
-    servers = [hosts.fleet["m1"]]
+    servers = [hosts.session["m1"]]
     set_keys(consul, {keys.DESIRED_SERVICES: "old", keys.EPOCH: 3, "mine": 1})
     old = parse_snapshot(snapshots.take_snapshot(servers))
     set_keys(
@@ -86,7 +87,7 @@ def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHost
     )
     consul.call("PUT", "/v1/agent/service/register", {"Name": "since"})
     cache_assignment(hosts, 9)
-    before = restore_snapshot(hosts.fleet, servers, old, SECRETS_WITH_KEY, hosts.messages.append)
+    before = restore_snapshot(hosts.session.via(servers).reporting_to(hosts.messages.append), old, SECRETS_WITH_KEY)
     assert read_keys(consul) == {
         keys.DESIRED_SERVICES: "old",
         "mine": 1,
@@ -95,7 +96,7 @@ def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHost
     }
     assert "since" in consul.call("GET", "/v1/catalog/services")[2]
     set_keys(consul, {"written": "afterwards"})
-    state = hosts.fleet.cluster.state
+    state = hosts.session.cluster.state
     safety_snapshot = snapshots.open_snapshot(
         SECRETS_WITH_KEY, snapshots.local_snapshot_path(state, before).read_bytes(), before
     )
@@ -114,16 +115,16 @@ def test_truncated_snapshot_is_taken_again(hosts: VolumeHosts, consul: RealConsu
             return replace(response, body=response.body[:length] + error)
 
     set_keys(consul, {"mine": 1})
-    follower = hosts.fleet["w1"]
+    follower = hosts.session["w1"]
     follower.http = Follower(consul)  # type: ignore[assignment]
-    assert parse_snapshot(snapshots.take_snapshot([follower, hosts.fleet["m1"]])).values.raw["mine"] == b"1"
+    assert parse_snapshot(snapshots.take_snapshot([follower, hosts.session["m1"]])).values.raw["mine"] == b"1"
     with pytest.raises(HostError, match="incomplete"):
         snapshots.take_snapshot([follower])
 
 
 def test_restore_keeps_users_locks_and_ends_the_primarys(hosts: VolumeHosts, consul: RealConsul) -> None:
     """It also restores more keys in one step than a transaction can hold."""
-    servers, many = [hosts.fleet["m1"]], {f"many/{number}": number for number in range(130)}
+    servers, many = [hosts.session["m1"]], {f"many/{number}": number for number in range(130)}
     set_keys(consul, {**many, "locked": "old"})
     old = parse_snapshot(snapshots.take_snapshot(servers))
     consul.call("DELETE", "/v1/kv/?recurse")
@@ -131,7 +132,7 @@ def test_restore_keeps_users_locks_and_ends_the_primarys(hosts: VolumeHosts, con
         key: consul.call("PUT", "/v1/session/create", {"Name": key})[2]["ID"] for key in ("locked", keys.PRIMARY_LOCK)
     }
     set_keys(consul, {f"{key}?acquire={session}": "new" for key, session in sessions.items()})
-    restore_snapshot(hosts.fleet, servers, old, SECRETS_WITH_KEY, hosts.messages.append)
+    restore_snapshot(hosts.session.via(servers).reporting_to(hosts.messages.append), old, SECRETS_WITH_KEY)
     assert read_keys(consul) == {**many, "locked": "new", keys.EPOCH: RESTORE_EPOCH_GAP}
     assert [session["Name"] for session in consul.call("GET", "/v1/session/list")[2]] == ["locked"]
     assert consul.call("GET", "/v1/kv/locked")[2][0]["Session"] == sessions["locked"]
@@ -139,16 +140,16 @@ def test_restore_keeps_users_locks_and_ends_the_primarys(hosts: VolumeHosts, con
 
 def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consul: RealConsul) -> None:
     """They start from the workers' epoch and refuse to publish until a restore has run, even one without a snapshot."""
-    servers, remotes = [hosts.fleet["m1"]], list(hosts.fleet)
+    servers, remotes = [hosts.session["m1"]], list(hosts.session)
     cache_assignment(hosts, 41, web=WEB)
     assert seed_epoch(servers, remotes) == 41 + NEW_MANAGERS_EPOCH_GAP
     assert (hosts.root / "m1/nexus-orchestrator/epoch").read_text() == f"{41 + NEW_MANAGERS_EPOCH_GAP}\n"
     assert seed_epoch(servers, remotes) is None
     with refused(Refusal.ORPHANED_SERVICES, naming="w1") as caught:
-        require_no_orphaned_workers(kv_view(read_service_keys(servers)), remotes)
+        require_no_orphaned_workers(kv_view(read_service_keys(KvStore(servers))), remotes)
     assert "snapshot.restore" in caught.value.hint
     set_keys(consul, {keys.INSTANCE_HEALTH.of("w1"): {"instances": {}}})
-    restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
+    restore_snapshot(hosts.session.via(servers).reporting_to(hosts.messages.append), None, SECRETS_WITH_KEY)
     epoch = 41 + NEW_MANAGERS_EPOCH_GAP + RESTORE_EPOCH_GAP
     assert read_keys(consul) == {
         keys.EPOCH: epoch,
@@ -156,41 +157,45 @@ def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consu
         keys.INSTANCE_HEALTH.of("w1"): {"instances": {}},
         ASSIGNMENT_KEY: {"epoch": epoch, "services": {"web": {**WEB, "unverified": True}}},
     }
-    require_no_orphaned_workers(kv_view(read_service_keys(servers)), remotes)
+    require_no_orphaned_workers(kv_view(read_service_keys(KvStore(servers))), remotes)
 
 
 def test_forged_spec_is_marked_and_cannot_claim_a_volume(hosts: VolumeHosts, consul: RealConsul) -> None:
-    servers = [hosts.fleet["m1"]]
+    servers = [hosts.session["m1"]]
     set_keys(consul, {keys.DESIRED_SERVICES: {"services": {}}, keys.VOLUMES.of("data"): {"host": "w2", "hold": None}})
     cache_assignment(hosts, 41, web={**WEB, "volumes": [{"source": "data", "target": "/d"}]})
-    restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
+    restore_snapshot(hosts.session.via(servers).reporting_to(hosts.messages.append), None, SECRETS_WITH_KEY)
     assert list(read_keys(consul)[ASSIGNMENT_KEY]["services"]) == ["web"]
     assert read_keys(consul)[ASSIGNMENT_KEY]["services"]["web"]["unverified"]
     assert f"kv put {keys.VOLUMES.of('data')}" in hosts.messages[-1]
 
 
 def test_leadership_keys_are_not_desired_state(hosts: VolumeHosts, consul: RealConsul) -> None:
-    assert not snapshots.has_desired_state([hosts.fleet["m1"]])
+    assert not snapshots.has_desired_state(KvStore([hosts.session["m1"]]))
     set_keys(consul, {keys.EPOCH: 1, keys.HEARTBEAT: 2})
-    assert not snapshots.has_desired_state([hosts.fleet["m1"]])
+    assert not snapshots.has_desired_state(KvStore([hosts.session["m1"]]))
     set_keys(consul, {"mine": 1})
-    assert snapshots.has_desired_state([hosts.fleet["m1"]])
+    assert snapshots.has_desired_state(KvStore([hosts.session["m1"]]))
 
 
 def test_restore_refuses_unreachable_manager_that_is_alive(hosts: VolumeHosts, consul: RealConsul) -> None:
     """Its orchestrator may still be running. Nothing is stopped or changed."""
-    hosts.fleet["w1"].http = hosts.fleet["m1"].http
+    hosts.session["w1"].http = hosts.session["m1"].http
     with refused(Refusal.HOST_UNREACHABLE, naming="m1"):
-        restore_snapshot(hosts.fleet, [hosts.fleet["w1"]], None, SECRETS_WITH_KEY, hosts.messages.append)
+        restore_snapshot(
+            hosts.session.via([hosts.session["w1"]]).reporting_to(hosts.messages.append), None, SECRETS_WITH_KEY
+        )
     assert hosts.messages == []
 
 
 def test_failed_restore_leaves_keys_unchanged(hosts: VolumeHosts, consul: RealConsul) -> None:
     """The orchestrators are started again even after a failure."""
     set_keys(consul, {"mine": 1})
-    hosts.fleet["m1"].http.failing_request = "PUT /v1/snapshot"  # type: ignore[attr-defined]
+    hosts.session["m1"].http.failing_request = "PUT /v1/snapshot"  # type: ignore[attr-defined]
     with pytest.raises(HostError, match="is unreachable"):
-        restore_snapshot(hosts.fleet, [hosts.fleet["m1"]], None, SECRETS_WITH_KEY, hosts.messages.append)
+        restore_snapshot(
+            hosts.session.via([hosts.session["m1"]]).reporting_to(hosts.messages.append), None, SECRETS_WITH_KEY
+        )
     assert read_keys(consul) == {"mine": 1}
 
 
@@ -222,10 +227,10 @@ def test_newest_local_snapshots_are_retained_per_reason(tmp_path: Path) -> None:
 
 def test_restore_publishes_backup_policies_and_disabling_deletes_them(hosts: VolumeHosts, consul: RealConsul) -> None:
     """The policies also show a deploy that new managers need no further restore."""
-    servers, without = [hosts.fleet["m1"]], hosts.fleet.cluster
-    hosts.fleet.cluster = replace(without, backups={"nearby": BackupDestination(host="w2")})
-    restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
+    servers, without = [hosts.session["m1"]], hosts.session.cluster
+    hosts.session.cluster = replace(without, backups={"nearby": BackupDestination(host="w2")})
+    restore_snapshot(hosts.session.via(servers).reporting_to(hosts.messages.append), None, SECRETS_WITH_KEY)
     assert read_keys(consul)[keys.BACKUP_POLICIES]["destinations"] == ["nearby"]
     set_keys(consul, {keys.BACKUP_REPORTS.of("w1", "data"): {}, keys.REPOSITORY_LEDGERS.of("data", "nearby"): {}})
-    publish_repositories(servers, without, now=0)
+    publish_repositories(KvStore(servers), without, now=0)
     assert list(read_keys(consul)) == [keys.EPOCH]

@@ -198,7 +198,7 @@ def test_new_server_takes_over_name_of_replaced_server(scenario: str, servers: d
     """
     old, others = servers["m3"], [servers["m1"], servers["m2"]]
     hosts = {name: ClusterHost(address=f"198.18.{name[1]}.1", roles=("manager", "worker")) for name in servers}
-    publish_hosts(others, DesiredHosts(range="198.18.0.0/16", hosts=hosts))
+    publish_hosts(KvStore(others), DesiredHosts(range="198.18.0.0/16", hosts=hosts))
     if scenario == "dead":
         old.kill()
         eventually(lambda: not alive(servers["m1"])["m3"])
@@ -207,7 +207,7 @@ def test_new_server_takes_over_name_of_replaced_server(scenario: str, servers: d
         if scenario == "broken":
             old.kill()
         remove.leave_consul(old, others, lambda _: None, is_replaced=True)
-    published = read_published_hosts(others)
+    published = read_published_hosts(KvStore(others))
     assert published is not None
     assert set(published.hosts) == {"m1", "m2"}, "the new machine would inherit the old one's assignments"
     servers["m3"] = new = Server(old.program, tmp_path / "new", old.host, 9 if scenario == "graceful" else 3)

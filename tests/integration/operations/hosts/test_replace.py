@@ -31,7 +31,7 @@ def test_no_service_starts_on_an_empty_disk_before_its_restore(
             hosts.consul.put(keys.VOLUMES.of(name), {"host": "w1", "hold": None})
         monkeypatch.setattr("fabfile.operations.hosts.commands.membership.backed_up_volumes", lambda *_: volumes)
         hold = hosts_replace.hold_empty_volumes
-        monkeypatch.setattr(hosts_replace, "hold_empty_volumes", lambda _, *args: hold(hosts.fleet, *args))
+        monkeypatch.setattr(hosts_replace, "hold_empty_volumes", lambda _, *args: hold(hosts.session, *args))
         code, _, err = run_cli("host.replace", "w1", "192.0.2.9", "--leave-volumes", "--yes")
         assert code == 0, err
         assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]

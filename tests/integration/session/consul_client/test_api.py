@@ -15,4 +15,4 @@ def test_kv_read_outlasts_the_loss_of_the_leader() -> None:
     server: Any = fake_remote("m2", 200, b"")
     responses = iter([(500, b"rpc error getting client: connection refused"), (200, b'{"Results": []}')])
     server.http.request = lambda *_: fake_remote("m2", *next(responses)).http.request("", "", None, {})
-    assert KvStore([server]).get_prefixes(["x"]) == []
+    assert list(KvStore([server]).get_prefixes(["x"])) == []

@@ -194,7 +194,7 @@ def test_lost_application_lock_cannot_publish(servers: list[Any]) -> None:
             store.transact([held.fence, Put("published", 2)])
         with pytest.raises(LockLostError):
             held.check()
-    assert store.read("published") == 1
+    assert store.view("published").data("published") == 1
 
 
 def test_cluster_lock_waits_for_running_applications_and_holds_back_new_ones(servers: list[Any], start: Start) -> None:

@@ -16,7 +16,8 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import ApplicationState
 from fabfile.config.model.cluster import Cluster
 from fabfile.operations.apps import operations as apps
-from fabfile.session.ssh.fleet import Fleet, shared_remote
+from fabfile.session.context import Session
+from fabfile.session.ssh.fleet import shared_remote
 from fabfile.session.ssh.remote import Remote
 from fabfile.session.state.inventory import load_deployed_cluster
 from fabfile.session.state.operations import (
@@ -79,7 +80,7 @@ def test_fresh_clone_gets_everything_without_waiting_for_a_hung_manager(
         assert (bo.state / name).read_bytes() == (ann.state / name).read_bytes()
     assert {host: site.file(host).stat().st_mode & 0o777 for host in site.versions()} == dict.fromkeys(MANAGERS, 0o600)
     opened = shared_remote(bo, bo.host("m2"))
-    assert Fleet(bo)["m2"] is opened
+    assert Session(bo)["m2"] is opened
 
 
 def test_manager_that_missed_a_change_is_outvoted_and_updated(site: Site, ann: Cluster) -> None:
@@ -243,10 +244,10 @@ def test_removed_application_loses_its_secrets_on_the_managers(
     site: Site, ann: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_secret(ann, "DB", "value", 1, "shop", vault=ClusterVault(ann))
-    for name in ("application_lock", "KvStore"):
-        monkeypatch.setattr(apps, name, MagicMock())
+    for name in ("application_lock", "store"):
+        monkeypatch.setattr(Session, name, MagicMock())
     monkeypatch.setattr(apps, "fetch_application", lambda _, name: ApplicationState(name=name))
-    apps._forget(Fleet(ann), ApplicationState(name="shop"), ["DB"], "app.remove shop")
+    apps._forget(Session(ann), ApplicationState(name="shop"), ["DB"], "app.remove shop")
     bo = site.operator("bo")
     pull_state(bo)
     assert not load_service_secrets(bo, "shop").values

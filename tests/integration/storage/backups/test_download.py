@@ -74,7 +74,7 @@ def test_backups_of_a_removed_volume_are_downloaded(
     code, _, err = run_cli("volume.download", "data", "out/damaged", "--from", "nearby")
     assert (code, os.listdir("out"), "backup-findings" in err) == (1, ["files"], True), err
 
-    save_dump(repositories.load_keyring(hosts.fleet.cluster).credentials("nearby", "data"))
+    save_dump(repositories.load_keyring(hosts.session.cluster).credentials("nearby", "data"))
     assert (fetch("dump"), gzip.decompress(Path("out/dump").read_bytes())) == (0, b"rows\n")
     assert verify_backup("out/dump") == (5, SnapshotKind.DUMP)
 
@@ -86,7 +86,7 @@ def test_damage_below_the_top_directory_fails_the_download(
     hosts: VolumeHosts, back_up: test_restore.BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:
     monkeypatch.setattr(download, "load_keyring", repositories.load_keyring)
-    credentials = repositories.load_keyring(hosts.fleet.cluster).credentials("nearby", "data")
+    credentials = repositories.load_keyring(hosts.session.cluster).credentials("nearby", "data")
     restic = Restic(credentials, binary=restic_binary())
     hosts.volume_dir("w1", "data/albums").mkdir()
     hosts.volume_dir("w1", "data/albums/photo").write_text("unchanged")

@@ -40,8 +40,8 @@ def back_up(hosts: VolumeHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     ports = dict(zip(("nearby", "down"), free_ports(2), strict=True))
     targets = {name: Destination(address="127.0.0.1", append_port=port, admin_port=port) for name, port in ports.items()}
     keyring = Keyring(master_key="key", destinations=targets)
-    cluster = replace(hosts.fleet.cluster, backups=dict.fromkeys(ports, BackupDestination(host="m1")))
-    monkeypatch.setattr("fabfile.storage.volumes.commands.Fleet", lambda _: connect(cluster, hosts.consul))
+    cluster = replace(hosts.session.cluster, backups=dict.fromkeys(ports, BackupDestination(host="m1")))
+    monkeypatch.setattr("fabfile.storage.volumes.commands.Session", lambda _: connect(cluster, hosts.consul))
     for module in (commands, repositories, restore):
         monkeypatch.setattr(module, "load_keyring", lambda _: keyring)
     shutil.copy(restic_binary(), tmp_path / "lib/nexus/restic")
@@ -179,10 +179,10 @@ def test_abandoned_restore_of_lost_data_does_not_hide_newer_backups(
 def test_confirmed_backup_is_restored_although_a_newer_one_has_appeared(hosts: VolumeHosts, back_up: BackUp) -> None:
     """`host.remove`, `host.replace` and `recover` take other steps between the confirmation and the restore."""
     back_up("confirmed")
-    [plan] = plan_host_restores(hosts.fleet.cluster, {"data": "w2"})
+    [plan] = plan_host_restores(hosts.session.cluster, {"data": "w2"})
     assert [risk.id for risk in plan.risks] == ["unreadable:data:down"]
     back_up("newer")
-    apply_host_restores(hosts.fleet.cluster, [plan])
+    apply_host_restores(hosts.session.cluster, [plan])
     assert hosts.volume_dir("w2", "data/note").read_text() == "confirmed"
 
 
@@ -190,10 +190,10 @@ def test_confirmed_backup_never_replaces_data_that_has_returned(hosts: VolumeHos
     back_up("old")
     data, away = hosts.volume_dir("w1", "data"), hosts.volume_dir("w1", "away")
     data.rename(away)
-    [plan] = plan_host_restores(hosts.fleet.cluster, {"data": "w2"})
+    [plan] = plan_host_restores(hosts.session.cluster, {"data": "w2"})
     away.rename(data)
     with pytest.raises(RefusedError, match="has data again"):
-        apply_host_restores(hosts.fleet.cluster, [plan])
+        apply_host_restores(hosts.session.cluster, [plan])
 
 
 def test_slow_clock_of_the_operator_hides_no_backup(

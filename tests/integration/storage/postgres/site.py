@@ -21,9 +21,9 @@ from fabfile.health.postgres.model import MemberStatus, Role
 from fabfile.session.consul_client.application_lock import application_lock
 from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.published_services import fetch_published_services
+from fabfile.session.context import Session
 from fabfile.session.facts.model import UnitFact
 from fabfile.session.ssh.execute import CommandResult
-from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.postgres.operations import plan_databases, prepare_volumes, retire_former_members
 from fabfile.storage.postgres.passwords import with_passwords
 from nexus_agents.protocol import keys
@@ -75,7 +75,7 @@ class Site:
 
     @property
     def published(self) -> Published:
-        return fetch_published_services(self._managers)
+        return fetch_published_services(KvStore(self._managers))
 
     @property
     def hosts(self) -> list[str]:
@@ -89,28 +89,28 @@ class Site:
         worker = ClusterHost(address="10.77.0.1", roles=("worker",), architecture="amd64")
         KvStore(self._managers).put(keys.DESIRED_HOSTS, DesiredHosts(range="", hosts=dict.fromkeys(names, worker)))
 
-    def fleet(self) -> Fleet:
+    def session(self) -> Session:
         """Return the connections of a new command."""
-        fleet: Any = Fleet(CLUSTER)
-        fleet.remotes, fleet.probe = {name: self._remote(name) for name in self._roots}, lambda **_: (FACTS, [])
+        session: Any = Session(CLUSTER)
+        session.remotes, session.probe = {name: self._remote(name) for name in self._roots}, lambda **_: (FACTS, [])
         killed = threading.Event()  # its threads can outlive it
-        for name, remote in fleet.remotes.items():
+        for name, remote in session.remotes.items():
             remote.run = partial(self._call, killed, partial(self._run, name, remote.run))
             remote.http.request = partial(self._request, killed, remote.http.request)
-        return fleet
+        return session
 
     def deploy(self, members: int, after_plan: Callable[[], None] = lambda: None) -> None:
         """Run the application flow's steps for databases, in its order."""
-        fleet, published = self.fleet(), self.published
-        services, servers = parse_application("", db={"postgres": 17, "replicas": members}), [fleet["m1"]]
-        changes = plan_databases(fleet, services, FACTS, published, PASSWORDS)
+        session, published = self.session(), self.published
+        services, servers = parse_application("", db={"postgres": 17, "replicas": members}), [session["m1"]]
+        changes = plan_databases(session, services, FACTS, published, PASSWORDS)
         after = desired_application(CLUSTER, changes.services, ApplicationRecord())
         after_plan()
         with application_lock(self._managers, after.name, "deploy", print) as lock:
-            writes = prepare_volumes(fleet, servers, changes.plans, after.specs, self.published, print)
+            writes = prepare_volumes(session.via(servers), changes.plans, after.specs, self.published, print)
             change = ApplicationChange(before=application_in(published, after.name), after=after, writes=writes)
-            publish_application(fleet, servers, change, lock)
-            retire_former_members(fleet, changes.plans, print)
+            publish_application(session.via(servers), change, lock)
+            retire_former_members(session, changes.plans)
 
     def commit(self) -> None:
         """Write a row, which requires that the leader's copy is in place and has all earlier ones."""

@@ -108,9 +108,9 @@ def move(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 
     def run(site: Site, after_plan: Callable[[], None] = lambda: None) -> None:
         site.set_workers("w2", "w3", "w4")
-        plans = postgres.plan_moves(fleet := site.fleet(), hosts, site.published, None)
+        plans = postgres.plan_moves(session := site.session(), hosts, site.published, None)
         after_plan()
-        postgres.apply_moves(fleet, hosts, plans, "host.remove w1", ConsoleProgress())
+        postgres.apply_moves(session, hosts, plans, "host.remove w1", ConsoleProgress())
 
     return run
 

@@ -18,8 +18,8 @@ from fabfile.common.errors import LockLostError, NexusError, RefusedError
 from fabfile.config.model.service import Published, Service, Services
 from fabfile.config.placement.capacity import Workload
 from fabfile.deploy.release_commands import fetch_undone_releases
+from fabfile.session.context import Session
 from fabfile.session.ssh import remote
-from fabfile.session.ssh.fleet import Fleet
 from fabfile.storage.backups import restore
 from fabfile.storage.backups.backup import back_up_to_file
 from fabfile.storage.volumes import context as volume_context
@@ -54,12 +54,12 @@ class Cluster:
     """Two workers, of which w1 has the volume `data`."""
 
     hosts: VolumeHosts
-    fleet: Fleet
+    session: Session
     primary: Primary
 
     def context(self) -> VolumeContext:
-        survey, managers = store.survey_volumes(self.fleet, Services())
-        return VolumeContext(self.fleet, managers, survey, "volume.test", self.hosts.messages.append, Services())
+        survey, reachable = store.survey_volumes(self.session, Services())
+        return VolumeContext(reachable.reporting_to(self.hosts.messages.append), survey, "volume.test", Services())
 
     def note(self, host: str = "w1") -> Path:
         return self.hosts.volume_dir(host, "data/note")
@@ -101,12 +101,12 @@ class GuardedApi(Api):
 def cluster(primary: Primary, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     api: Any = GuardedApi(primary.server)
     (tmp_path / "hosts").mkdir()
-    with volume_hosts(tmp_path / "hosts") as hosts, connect(hosts.fleet.cluster, api) as fleet:
+    with volume_hosts(tmp_path / "hosts") as hosts, connect(hosts.session.cluster, api) as session:
         monkeypatch.setattr(store, "member_liveness", lambda _: hosts.consul.members)
         hosts.volume_dir("w1", "data").mkdir(parents=True)
         hosts.volume_dir("w1", "data/note").write_text("first")
         primary.put(KEY, FREE)
-        yield Cluster(hosts, fleet, primary)
+        yield Cluster(hosts, session, primary)
 
 
 def after(patch: pytest.MonkeyPatch, module: ModuleType, step: str, action: Callable[[], None], verb: str = "") -> None:
@@ -239,7 +239,7 @@ def test_promotion_marks_the_release_command_that_the_copy_lacks(
 
     assert len(move.describe_missing_releases(volumes, promotion)) == is_repeated
     move.apply_standby_move(volumes, promotion)
-    repeated = fetch_undone_releases(volumes.servers, [Service(name="web", release=web.release)], Published())
+    repeated = fetch_undone_releases(volumes.session.store, [Service(name="web", release=web.release)], Published())
     assert (volumes.read_record().active, repeated) == ("w2", ("web",) if is_repeated else ())
 
 

@@ -46,7 +46,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeHos
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
         monkeypatch.setattr(
-            "fabfile.storage.volumes.commands.Fleet", lambda _: connect(hosts.fleet.cluster, hosts.consul)
+            "fabfile.storage.volumes.commands.Session", lambda _: connect(hosts.session.cluster, hosts.consul)
         )  # ignores hosts.yml
         monkeypatch.setattr("fabfile.storage.volumes.downtime.wait_until_converged", lambda *_, **__: True)
         yield hosts
@@ -171,7 +171,7 @@ def test_discarded_backup_is_refused_and_not_recorded(
     """The record would silence the reminder of `doctor` for a month."""
     with open(stdout, "w") as stream, redirect_stdout(stream):
         code, _, err = run_cli("volume.backup", "data", file, "--live")
-    assert bool(StateDirectory(hosts.fleet.cluster.state).maintenance_history()) == is_saved
+    assert bool(StateDirectory(hosts.session.cluster.state).maintenance_history()) == is_saved
     assert (code, os.devnull in err) == ((0, False) if is_saved else (1, True))
 
 

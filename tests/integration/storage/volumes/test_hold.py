@@ -26,17 +26,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_mount(), reason="need
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Remote]]:
     with real_consul(tmp_path_factory.mktemp("consul")) as server, volume_hosts(tmp_path_factory.mktemp("hosts")) as hosts:
         api: Any = Api(server)
-        with connect(hosts.fleet.cluster, api) as fleet:
-            yield [fleet["m1"]]
+        with connect(hosts.session.cluster, api) as session:
+            yield [session["m1"]]
 
 
 @pytest.fixture
 def hold(servers: list[Remote]) -> Iterator[Hold]:
     """Yield a hold that the primary would not lift, so only the check of the lock can stop its command."""
-    store = PlacementStore(servers)
+    store = PlacementStore(KvStore(servers))
     placement = store.write(store.get("data") or Placement("data", "w1"), "w1", None)
     with application_lock(servers, "default", "volume.test", print) as lock:
-        hold = Hold(servers, lock, [placement], placement_conflict("data"))
+        hold = Hold(KvStore(servers), lock, [placement], placement_conflict("data"))
         hold.take("w1", command="volume.test", reason="test", is_serving=False)
         yield hold
 
@@ -52,7 +52,7 @@ def test_every_write_checks_the_lock(servers: list[Remote], hold: Hold) -> None:
     ):
         with refused(Refusal.CONCURRENT_CHANGE):
             write()
-    assert PlacementStore(servers).get("data") == held
+    assert PlacementStore(KvStore(servers)).get("data") == held
 
 
 def test_write_survives_a_lost_response(hold: Hold, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,14 +70,14 @@ def test_write_survives_a_lost_response(hold: Hold, monkeypatch: pytest.MonkeyPa
 def test_persistent_hold_is_not_lifted(servers: list[Remote], hold: Hold) -> None:
     with hold.lifted_afterwards(on_failure=hold.lift):
         hold.make_persistent(COMMITTING_RESTORE)
-    assert PlacementStore(servers).all()["data"].hold == COMMITTING_RESTORE
+    assert PlacementStore(KvStore(servers)).all()["data"].hold == COMMITTING_RESTORE
 
 
 @pytest.mark.parametrize("is_placed", [True, False])
 def test_hold_is_withdrawn_if_it_cannot_be_read_back(
     servers: list[Remote], monkeypatch: pytest.MonkeyPatch, is_placed: bool
 ) -> None:
-    store, name, read = PlacementStore(servers), f"placed-{is_placed}", PlacementStore.all
+    store, name, read = PlacementStore(KvStore(servers)), f"placed-{is_placed}", PlacementStore.all
     placement = store.write(Placement(name, "w1"), "w1", None) if is_placed else Placement(name, "w1")
 
     def fail_once(_: PlacementStore) -> None:
@@ -85,7 +85,7 @@ def test_hold_is_withdrawn_if_it_cannot_be_read_back(
         raise HostError("m1", "the connection was lost")
 
     with application_lock(servers, "default", "volume.test", print) as lock:
-        hold = Hold(servers, lock, [placement], placement_conflict(name))
+        hold = Hold(KvStore(servers), lock, [placement], placement_conflict(name))
         monkeypatch.setattr(PlacementStore, "all", fail_once)
         with pytest.raises(HostError):
             hold.take("w1", command="volume.test", reason="test", is_serving=False)

@@ -326,7 +326,7 @@ def test_command_that_lost_its_lock_changes_no_data(hosts: VolumeHosts) -> None:
     with hosts.context("data").locked("data"):
         hosts.consul.locks.clear()
         with pytest.raises(LockLostError):
-            run_volume_script(hosts.fleet["w1"], "drop", "data")
+            run_volume_script(hosts.session["w1"], "drop", "data")
     assert hosts.names("w1") == ["data"]
 
 

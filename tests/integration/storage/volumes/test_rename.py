@@ -44,7 +44,7 @@ def api(hosts: VolumeHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         api: Any = Api(server)
         for key, value in encoded(deployed("data")).items():
             api.request("PUT", f"/v1/kv/{key}", value, {})
-        monkeypatch.setattr("fabfile.storage.volumes.commands.Fleet", lambda _: connect(hosts.fleet.cluster, api))
+        monkeypatch.setattr("fabfile.storage.volumes.commands.Session", lambda _: connect(hosts.session.cluster, api))
         monkeypatch.setattr(store, "member_liveness", lambda _: hosts.consul.members)
         yield api
 
@@ -83,8 +83,8 @@ def test_interrupted_rename_is_resumed(hosts: VolumeHosts, api: Api, run_cli: Ru
 @pytest.fixture
 def keyring(hosts: VolumeHosts, back_up: test_restore.BackUp, api: Any, monkeypatch: pytest.MonkeyPatch) -> Keyring:
     """Leave the cluster only the destination `nearby`, because a rename needs all of them."""
-    cluster = replace(hosts.fleet.cluster, backups={"nearby": BackupDestination(host="m1")})
-    monkeypatch.setattr("fabfile.storage.volumes.commands.Fleet", lambda _: connect(cluster, api))
+    cluster = replace(hosts.session.cluster, backups={"nearby": BackupDestination(host="m1")})
+    monkeypatch.setattr("fabfile.storage.volumes.commands.Session", lambda _: connect(cluster, api))
     keyring = repositories.load_keyring(cluster)
     keyring = replace(keyring, destinations={name: keyring.destinations[name] for name in cluster.backups})
     monkeypatch.setattr("fabfile.storage.backups.rename.load_keyring", lambda _: keyring)

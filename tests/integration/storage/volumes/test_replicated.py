@@ -62,7 +62,7 @@ def test_copies_are_one_volume_and_cannot_be_changed_alone(hosts: VolumeHosts, r
         with refused(Refusal.VOLUME_REPLICATED):
             plan_removal(context.survey, "data", host)
         with refused(Refusal.VOLUME_REPLICATED):
-            plan_move(context.survey, hosts.fleet.cluster, "data", host)
+            plan_move(context.survey, hosts.session.cluster, "data", host)
     with refused(Refusal.VOLUME_REPLICATED):
         prepare_rename(context, "data", "other")
     assert (run_cli("volume.backup", "data", "x.gz", "--files", "--live")[0], Path("x.gz").exists()) == (1, False)

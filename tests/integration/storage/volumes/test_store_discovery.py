@@ -28,7 +28,7 @@ def test_only_single_copy_on_eligible_worker_is_recorded(tmp_path: Path) -> None
         for host, name in (("w2", "left"), ("w1", "twice"), ("w2", "twice"), ("w2", "barred"), ("w2", "known")):
             hosts.volume_dir(host, name).mkdir(parents=True)
         hosts.consul.put(keys.VOLUMES.of("known"), {"host": "w1", "hold": None})
-        store, workers = hosts.context().placements, [hosts.fleet["w1"], hosts.fleet["w2"]]
+        store, workers = hosts.context().placements, [hosts.session["w1"], hosts.session["w2"]]
         services = parse_services(SERVICES, tmp_path / "services.yml")
         for in_use, name in (("twice", "barred"), ("barred", "twice")):
             with pytest.raises(RefusedError, match=f"the new volume {name} has data"):
@@ -45,7 +45,7 @@ def test_volume_in_an_unmounted_standby_image_is_not_created_empty(tmp_path: Pat
         link = hosts.volume_dir("w2", "left")
         link.parent.mkdir(parents=True, exist_ok=True)
         link.symlink_to(".standby/default/mnt/live/left")
-        store, workers = hosts.context().placements, [hosts.fleet["w1"], hosts.fleet["w2"]]
+        store, workers = hosts.context().placements, [hosts.session["w1"], hosts.session["w2"]]
         services = parse_services(SERVICES, tmp_path / "services.yml")
         with pytest.raises(RefusedError, match="cannot create left: w2 has not mounted the image"):
             record_discovered_volumes(store, workers, services, lambda *_: None)

@@ -38,8 +38,8 @@ def make_record(trace: Trace | HostError, monkeypatch: pytest.MonkeyPatch, name:
     run.observations += [Observation(t, t + 0.1, True) for t in (0.0, 5.0, 10.0)]
     run.primaries, run.fault_at_s, run.healed_at_s = [PrimaryChange("m2", 2, -1.0)], 4.0, 9.0
     run.detected_s, run.recovered_s = 1.0, 1.0
-    fleet: Any = SimpleNamespace(reconnect_count=3)
-    return build_record(run, fleet, 1.8e9, "", [], 1)
+    session: Any = SimpleNamespace(reconnect_count=3)
+    return build_record(run, session, 1.8e9, "", [], 1)
 
 
 @pytest.mark.parametrize("name", ["kill-primary", "kill-service"])

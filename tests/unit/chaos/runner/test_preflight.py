@@ -29,7 +29,6 @@ def test_drill_is_refused_if_cluster_cannot_self_heal(
     status: ConsulStatus, reason: Refusal, naming: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A FAIL verdict would be meaningless in these states."""
-    monkeypatch.setattr(preflight, "manager_remotes", lambda _: [])
     monkeypatch.setattr(preflight, "fetch_consul_status", lambda _: status)
     with refused(reason, naming=naming):
         preflight.read_cluster_state(Mock())

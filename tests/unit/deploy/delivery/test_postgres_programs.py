@@ -16,7 +16,7 @@ from fabfile.config.model.service import Published
 from fabfile.deploy.delivery import application_build, build_images, resolve_images
 from fabfile.deploy.delivery.file_contents import service_files_of
 from fabfile.deploy.delivery.planner import plan_delivery
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from fabfile.storage.postgres import server_scripts
 from fabfile.storage.postgres.expand import choose_recipe, is_replaced, with_layouts, with_recipes
 from fabfile.storage.postgres.passwords import with_passwords
@@ -35,8 +35,8 @@ def build(image: str, members: int, published: Published, pulled_at: int = 0) ->
     parsed = parse_application("", db={"postgres": 17, "image": image, "replicas": members})
     facts = dict.fromkeys(HOSTS, bare_facts(docker="ready") if pulled_at else bare_facts())
     services = with_layouts(replace(parsed, pulled_at=pulled_at), {"db": Layout(1, HOSTS)} if members > 1 else {})
-    with Fleet(make_cluster(**dict.fromkeys(HOSTS, "worker"))) as fleet:
-        return application_build.build_application(fleet, services, facts, published, STORED, print)
+    with Session(make_cluster(**dict.fromkeys(HOSTS, "worker"))) as session:
+        return application_build.build_application(session, services, facts, published, STORED)
 
 
 def test_proxy_and_members_share_one_build_on_a_worker() -> None:
@@ -100,13 +100,13 @@ def test_server_has_safe_defaults() -> None:
 
 def test_only_a_members_host_builds_the_image() -> None:
     built, large = build("postgres:17", 3, Published()), {"ci": bare_facts(memory_kb=1 << 30)}
-    with Fleet(make_cluster(**dict.fromkeys(("ci", *HOSTS), "worker"))) as fleet:
+    with Session(make_cluster(**dict.fromkeys(("ci", *HOSTS), "worker"))) as session:
         facts = large | dict.fromkeys(HOSTS, bare_facts())
-        [transfer] = plan_delivery(fleet, facts, facts, Published(), built).transfers
+        [transfer] = plan_delivery(session, facts, facts, Published(), built).transfers
         assert (transfer.builder, transfer.targets[0]) == ("w1", "ci")
         hosts = dict.fromkeys(facts, ClusterHost(address="", roles=("worker",), architecture="amd64"))
         with pytest.raises(RefusedError):
-            plan_delivery(fleet, large, large, Published(hosts=DesiredHosts(range="", hosts=hosts)), built)
+            plan_delivery(session, large, large, Published(hosts=DesiredHosts(range="", hosts=hosts)), built)
 
 
 @pytest.mark.parametrize(("recipe", "sysctls"), [(3, {}), (RECIPE, {"net.ipv4.tcp_retries2": "6"})])

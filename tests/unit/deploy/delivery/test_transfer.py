@@ -21,8 +21,8 @@ from fabfile.deploy.delivery.model import SourceUpload
 from fabfile.deploy.delivery.plan import DeliveryPlan, Transfer
 from fabfile.deploy.delivery.progress import with_upload_progress
 from fabfile.deploy.progress_views import ConsoleProgress
+from fabfile.session.context import Session
 from fabfile.session.ssh.execute import CommandResult
-from fabfile.session.ssh.fleet import Fleet
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.peers import FailedAttempt, FetchError, Fetches, FetchEvent, FetchState
 from nexus_agents.protocol.spec import ServiceSpec
@@ -56,7 +56,7 @@ class ScriptedHost:
         return CommandResult(0, b"", "")
 
 
-class ScriptedFleet(dict[str, ScriptedHost]):
+class ScriptedSession(dict[str, ScriptedHost]):
     """The hosts, and an `ImageUpload` to them."""
 
     sizes = (50 << 20,) * 3
@@ -65,7 +65,7 @@ class ScriptedFleet(dict[str, ScriptedHost]):
         super().__init__({host.name: ScriptedHost(host) for host in WORKERS})
         self.cluster, self.uploads = replace(CLUSTER, hosts=WORKERS), list[str]()
 
-    def missing(self, _fleet: Any, required: dict[str, list[str]], _facts: Any) -> dict[str, list[str]]:
+    def missing(self, _session: Any, required: dict[str, list[str]], _facts: Any) -> dict[str, list[str]]:
         return {host: [] if self[host].has_images else names for host, names in required.items()}
 
     @contextmanager
@@ -85,7 +85,7 @@ class ScriptedFleet(dict[str, ScriptedHost]):
     def plan(self, *specs: ServiceSpec, **facts: Any) -> DeliveryPlan:
         """Plan for a cluster in which the last spec of each name is the desired one."""
         published = Published(services={spec.name: spec for spec in specs}, versions=ServiceVersions(active=specs))
-        return planner.plan_delivery(cast(Fleet, self), self.keys(), dict.fromkeys(self, bare_facts(**facts)), published)
+        return planner.plan_delivery(cast(Session, self), self.keys(), dict.fromkeys(self, bare_facts(**facts)), published)
 
     def deliver(self, faults: dict[str, str], *, is_required: bool = True) -> None:
         """Deliver an image that only the operator has."""
@@ -96,16 +96,16 @@ class ScriptedFleet(dict[str, ScriptedHost]):
         self.run(Transfer(artifact=needs[0].artifact, needs=needs, local=image, is_required=is_required))
 
     def run(self, planned: Transfer) -> None:
-        transfer.deliver(cast(Fleet, self), DeliveryPlan((planned,)), {name: name for name in self}, ConsoleProgress())
+        transfer.deliver(cast(Session, self), DeliveryPlan((planned,)), {name: name for name in self}, ConsoleProgress())
 
 
 @pytest.fixture
-def fleet(monkeypatch: pytest.MonkeyPatch) -> ScriptedFleet:
-    fleet = ScriptedFleet()
+def session(monkeypatch: pytest.MonkeyPatch) -> ScriptedSession:
+    session = ScriptedSession()
     monkeypatch.setenv("PATH", "/nonexistent")  # the operator has no Docker
-    monkeypatch.setattr(planner, "find_missing_images", fleet.missing)
-    monkeypatch.setattr(transfer, "ImageUpload", lambda *_: fleet)
-    return fleet
+    monkeypatch.setattr(planner, "find_missing_images", session.missing)
+    monkeypatch.setattr(transfer, "ImageUpload", lambda *_: session)
+    return session
 
 
 def built(version: str, **fields: Any) -> ServiceSpec:
@@ -113,11 +113,11 @@ def built(version: str, **fields: Any) -> ServiceSpec:
     return replace(make_spec(image=image, variants={image: {"amd64": image}}, architectures=("amd64",)), **fields)
 
 
-def test_other_worker_provides_only_an_image_that_can_be_verified(fleet: ScriptedFleet) -> None:
+def test_other_worker_provides_only_an_image_that_can_be_verified(session: ScriptedSession) -> None:
     spec = built("inputs-1", labels={"host": "w1"})
-    fleet["w2"].has_images = True
-    assert not fleet.plan(spec).has_work
-    [planned] = fleet.plan(replace(spec, build_digests={str(spec.image): {"amd64": "d"}})).transfers
+    session["w2"].has_images = True
+    assert not session.plan(spec).has_work
+    [planned] = session.plan(replace(spec, build_digests={str(spec.image): {"amd64": "d"}})).transfers
     assert (planned.holders, planned.artifact.digest) == (("w2",), "d")
 
 
@@ -127,31 +127,33 @@ def test_upload_reports_bytes_done_and_rate() -> None:
     assert lines == ["uploading 20 kB of 50 kB, 10 kB/s", "uploading 40 kB of 50 kB, 10 kB/s"]
 
 
-def test_build_on_a_worker_is_not_repeated_if_a_copy_fails(fleet: ScriptedFleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    needs, built_on = tuple(entry.need for entry in fleet.plan(built("inputs-1")).unavailable), []
+def test_build_on_a_worker_is_not_repeated_if_a_copy_fails(
+    session: ScriptedSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    needs, built_on = tuple(entry.need for entry in session.plan(built("inputs-1")).unavailable), []
     monkeypatch.setattr(transfer, "build_on_worker", lambda remote, *_: built_on.append(remote.host.name))
     monkeypatch.setattr(transfer, "read_content_digest", lambda *_: "digest")
-    fleet["w3"].fault, build = "dies", Mock(WorkerBuild, needs_buildkit=False)
+    session["w3"].fault, build = "dies", Mock(WorkerBuild, needs_buildkit=False)
     planned = Transfer(artifact=needs[0].artifact, needs=needs, holders=("w1",), local=build, builder="w1", is_required=True)
     with pytest.raises(MultipleErrors):
-        fleet.run(planned)
+        session.run(planned)
     assert built_on == ["w1"]
 
 
-def test_small_published_source_comes_from_a_host_that_has_it(fleet: ScriptedFleet) -> None:
+def test_small_published_source_comes_from_a_host_that_has_it(session: ScriptedSession) -> None:
     """This machine's cache lacks its files."""
-    need = fleet.plan(make_spec(source_sha256="ab" * 32)).unavailable[0].need
-    fleet.run(Transfer(artifact=need.artifact, needs=(need,), holders=("w3",), local=SourceUpload("web", "ab" * 32)))
-    assert fleet[need.host].has_images
+    need = session.plan(make_spec(source_sha256="ab" * 32)).unavailable[0].need
+    session.run(Transfer(artifact=need.artifact, needs=(need,), holders=("w3",), local=SourceUpload("web", "ab" * 32)))
+    assert session[need.host].has_images
 
 
 @pytest.mark.parametrize(("reachable", "awaited"), [("w1 w2", ""), ("w1", "w2 w3"), ("", "w1 w2 w3")])
 def test_unreachable_hosts_are_awaited_unless_two_others_get_the_version(
-    fleet: ScriptedFleet, reachable: str, awaited: str
+    session: ScriptedSession, reachable: str, awaited: str
 ) -> None:
     service = Service(name="web", check=make_spec().check, command=("run",), source_sha256="ab" * 32)
     facts = dict.fromkeys(reachable.split(), bare_facts())
     plan = planner.plan_delivery(
-        cast(Fleet, fleet), facts, facts, Published(), ApplicationBuild(Services(entries=(service,)))
+        cast(Session, session), facts, facts, Published(), ApplicationBuild(Services(entries=(service,)))
     )
     assert [need.host for need in plan.second_copies] == awaited.split()

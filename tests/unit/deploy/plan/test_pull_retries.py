@@ -6,7 +6,7 @@ import pytest
 
 from fabfile.config.model.service import Published
 from fabfile.deploy.delivery.planner import plan_delivery
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from tests.support.samples.cluster import CLUSTER, bare_facts
 from tests.support.samples.plans import application_plan, parse_application
 
@@ -20,4 +20,4 @@ def test_unchanged_deploy_has_work_while_its_application_waits_for_a_pull(waitin
 
 def test_only_selected_hosts_with_a_back_off_are_contacted() -> None:
     facts = {"w1": bare_facts(has_pull_backoff=True), "w2": bare_facts(has_pull_backoff=True), "m1": bare_facts()}
-    assert plan_delivery(Fleet(CLUSTER), ["w1", "m1"], facts, Published()).pull_retries == ("w1",)
+    assert plan_delivery(Session(CLUSTER), ["w1", "m1"], facts, Published()).pull_retries == ("w1",)

@@ -89,9 +89,9 @@ def test_slow_apply_extends_timer_over_new_logins(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(apply, "EXTEND_INTERVAL", 0.001)
     monkeypatch.setattr(apply, "Remote", login)
     monkeypatch.setattr(execute, "apply_plan", slow_apply)
-    fleet = MagicMock(cluster=CLUSTER)
-    fleet.__getitem__.return_value = SimpleNamespace(host=CLUSTER.host("w1"))  # no `run`: this connection must not be used
-    execute.apply_on_hosts(fleet, {"w1": PLAN}, "ann", Mock())
+    session = MagicMock(cluster=CLUSTER)
+    session.__getitem__.return_value = SimpleNamespace(host=CLUSTER.host("w1"))  # no `run`: this connection must not be used
+    execute.apply_on_hosts(session, {"w1": PLAN}, "ann", Mock())
     *extensions, last = logins
     assert len(extensions) >= 3
     assert all(commands == [apply._EXTEND_SCRIPT, "close"] for commands in extensions)

@@ -52,8 +52,8 @@ class FakeServer:
         return CommandResult(0, b"", "")
 
 
-class FakeFleet(dict[str, FakeServer]):
-    """A fake fleet, by host name."""
+class FakeSession(dict[str, FakeServer]):
+    """A fake session, by host name."""
 
     def select(self, hosts: Iterable[Host]) -> list[FakeServer]:
         return [self[h.name] for h in hosts]
@@ -93,7 +93,7 @@ def test_partitioned_server_does_not_hide_leader() -> None:
 def test_previously_partitioned_manager_does_not_fail_worker_gate() -> None:
     """m1 is running but sees no other member alive, so the gate of w1 must query a healthy server."""
     responses = {LEADER: (200, '"10.0.0.2:8300"'), HEALTH: (429, healthy(m1="failed", m2="alive", m3="alive"))}
-    fleet: Any = FakeFleet(
+    session: Any = FakeSession(
         {
             "m1": server("m1", {LEADER: (200, '""'), MEMBERS: pool("m1")}),
             **{n: server(n, {**responses, MEMBERS: pool("m2", "m3", "w1")}) for n in ("m2", "m3")},
@@ -105,7 +105,7 @@ def test_previously_partitioned_manager_does_not_fail_worker_gate() -> None:
     plan = cluster_plan(facts, plans, cluster=CLUSTER)
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
-    WaveGates(fleet, plan, lambda _: None, progress).after(Wave("workers", ("w1",)))
+    WaveGates(session, plan, lambda _: None, progress).after(Wave("workers", ("w1",)))
     assert messages == [
         "m1: its Consul is unreachable from its peers; already unhealthy before the deploy, so not waiting for it"
     ]
@@ -121,12 +121,12 @@ def test_new_manager_gets_longer_timeout(monkeypatch: pytest.MonkeyPatch) -> Non
         lambda remote, _, timeout=gates.HEALTHY_TIMEOUT: timeouts.update({remote.host.name: timeout}),
     )
     responses = {LEADER: (200, '"10.0.0.1:8300"'), HEALTH: (200, healthy(m1="alive", m2="alive", m3="alive"))}
-    fleet: Any = FakeFleet({n: server(n, responses) for n in ("m1", "m2", "m3")})
+    session: Any = FakeSession({n: server(n, responses) for n in ("m1", "m2", "m3")})
     facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts} | {"m2": bare_facts()}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m2", "m3")}
     plan = cluster_plan(facts, plans, cluster=CLUSTER)
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
-    wave_gates = WaveGates(fleet, plan, lambda _: None, progress)
+    wave_gates = WaveGates(session, plan, lambda _: None, progress)
     wave_gates.after(Wave("manager", ("m2",)))
     wave_gates.after(Wave("manager", ("m3",)))
     assert timeouts == {"m2": gates.REJOIN_TIMEOUT, "m3": gates.HEALTHY_TIMEOUT}
@@ -139,16 +139,16 @@ def test_acl_sync_includes_managers_deployed_before_election() -> None:
     names = [h.name for h in five.hosts]
     alive = json.dumps([{"Name": n, "Status": 1} for n in names])
     responses = {LEADER: (200, '"10.0.0.3:8300"'), HEALTH: (200, healthy(m1="alive", m2="alive", m3="alive"))}
-    fleet: Any = FakeFleet({n: FakeServer(n, {LEADER: (200, '""')}, five) for n in names})
+    session: Any = FakeSession({n: FakeServer(n, {LEADER: (200, '""')}, five) for n in names})
     facts = {n: bare_facts(units={"consul.service": active()} if n == "m1" else {}) for n in names}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in names if n != "m1"}
     plan = cluster_plan(facts, plans, cluster=five)
     synced: list[list[str]] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
-    wave_gates = WaveGates(fleet, plan, lambda hosts: synced.append(list(hosts)), progress)
+    wave_gates = WaveGates(session, plan, lambda hosts: synced.append(list(hosts)), progress)
     wave_gates.after(Wave("manager", ("m2",)))
     assert synced == []
-    fleet.update({n: FakeServer(n, {**responses, MEMBERS: (200, alive)}, five) for n in names})
+    session.update({n: FakeServer(n, {**responses, MEMBERS: (200, alive)}, five) for n in names})
     wave_gates.after(Wave("manager", ("m3",)))
     assert synced == [["m2", "m3"]]
 
@@ -169,25 +169,25 @@ def test_acl_sync_is_deferred_until_first_leader_can_be_elected(
         raise InterruptedError
 
     monkeypatch.setattr(execute.acl_sync, "sync_acls", sync)
-    fleet: Any = FakeFleet({n: server(n, {LEADER: (200, f'"{leader}"')}) for n in ("m1", "m2", "m3", "w1")})
+    session: Any = FakeSession({n: server(n, {LEADER: (200, f'"{leader}"')}) for n in ("m1", "m2", "m3", "w1")})
     facts = {n: bare_facts(units={"consul.service": active()}) for n in ("m1", "m2")}
     plans = {new: diff_host(new, desired_manifest("m1"), bare_facts())}
     plan = cluster_plan(facts, plans, cluster=CLUSTER, deployed_hosts=frozenset(("m1", "m2")), acl_stale=True)
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     with suppress(InterruptedError):
-        execute.AclSync(fleet, plan, progress).before_waves()
+        execute.AclSync(session, plan, progress).before_waves()
     assert bool(sync_calls) == synced
 
 
 @pytest.mark.parametrize("running", [("m1",), ()])
 def test_gate_passes_before_first_election_with_missing_manager(running: tuple[str, ...]) -> None:
     """The first election needs every manager in hosts.yml, so two of three cannot have a leader yet."""
-    fleet: Any = FakeFleet({n: server(n, {LEADER: (200, '""'), PEERS: (200, "[]")}) for n in ("m1", "m2", "m3", "w1")})
+    session: Any = FakeSession({n: server(n, {LEADER: (200, '""'), PEERS: (200, "[]")}) for n in ("m1", "m2", "m3", "w1")})
     facts = {n: bare_facts(units={"consul.service": active()}) for n in running}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m1", "m2") if n not in running}
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
-    wave_gates = WaveGates(fleet, cluster_plan(facts, plans, cluster=CLUSTER), lambda _: None, progress)
+    wave_gates = WaveGates(session, cluster_plan(facts, plans, cluster=CLUSTER), lambda _: None, progress)
     wave_gates.after(Wave("manager", tuple(plans)))
     assert messages == ["m2: 2 of 3 managers: the cluster starts for the first time when all are deployed"]
 
@@ -212,9 +212,9 @@ def test_restart_that_loses_quorum_is_reported(voters: str, expected: list[str])
     }
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda _, text: messages.append(text))
-    fleet: Any = FakeFleet({"m1": server("m1", responses)})
+    session: Any = FakeSession({"m1": server("m1", responses)})
     plan = cluster_plan({"m1": running}, changed, cluster=CLUSTER)
-    WaveGates(fleet, plan, lambda _: None, progress).before(Wave("manager", ("m1",)))
+    WaveGates(session, plan, lambda _: None, progress).before(Wave("manager", ("m1",)))
     assert messages == expected
 
 

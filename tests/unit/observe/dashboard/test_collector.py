@@ -14,7 +14,7 @@ from fabfile.observe.dashboard.collector import Collector, SharedState, select_s
 from fabfile.observe.dashboard.model.metrics import REQUESTS_METRIC
 from fabfile.observe.dashboard.model.state import DashboardState
 from fabfile.observe.doctor.collect import OperatorFiles
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from fabfile.session.ssh.remote import Remote
 from tests.support.samples.cluster import make_cluster
 
@@ -49,7 +49,7 @@ def test_traffic_is_cleared_when_load_balancers_are_unreachable(monkeypatch: pyt
         return f'{REQUESTS_METRIC}{{service="web",code="2xx"}} {len(requests)}'
 
     shared = SharedState(DashboardState(cluster))
-    collector = Collector(Fleet(cluster), shared, lambda: (OperatorFiles(), False))
+    collector = Collector(Session(cluster), shared, lambda: (OperatorFiles(), False))
     thread = Thread(target=collector._poll_traffic, args=(read_metrics,))
     thread.start()
     try:
@@ -65,7 +65,7 @@ def test_steady_traffic_is_never_shown_as_zero(monkeypatch: pytest.MonkeyPatch) 
     """A load balancer's counters may change only at every second poll."""
     monkeypatch.setattr("fabfile.observe.dashboard.collector._TRAFFIC_POLL_INTERVAL", 0.01)
     cluster, polls, rates = make_cluster(lb1="loadbalancer"), iter(range(100)), list[float]()
-    collector = Collector(Fleet(cluster), SharedState(DashboardState(cluster)), lambda: (OperatorFiles(), False))
+    collector = Collector(Session(cluster), SharedState(DashboardState(cluster)), lambda: (OperatorFiles(), False))
     monkeypatch.setattr(collector, "_store_traffic", lambda traffic: rates.append(traffic["web"].requests))
 
     def read_metrics(_: Remote) -> str:
@@ -81,7 +81,7 @@ def test_new_problem_triggers_one_more_full_check(monkeypatch: pytest.MonkeyPatc
     """Otherwise a unit that was just starting would be shown as a problem for a minute."""
     monkeypatch.setattr("fabfile.observe.dashboard.collector._SETTLE_DELAY", 0.0)
     cluster, results = make_cluster(m1="manager"), [{("units", "m1")}] * 3
-    collector = Collector(Fleet(cluster), SharedState(DashboardState(cluster)), lambda: (OperatorFiles(), False))
+    collector = Collector(Session(cluster), SharedState(DashboardState(cluster)), lambda: (OperatorFiles(), False))
     monkeypatch.setattr(collector, "_update_diagnostics", results.pop)
     monkeypatch.setattr(collector._refresh_requested, "wait", lambda _: collector.stop())
     collector._poll_diagnostics()

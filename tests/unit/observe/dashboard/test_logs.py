@@ -12,8 +12,8 @@ import pytest
 from fabfile.common.errors import HostError, InputError
 from fabfile.health.services import ServiceHealth, ServicesHealth
 from fabfile.observe.dashboard import logs
+from fabfile.session.context import Session
 from fabfile.session.ssh.execute import CommandResult
-from fabfile.session.ssh.fleet import Fleet
 from tests.support.samples.cluster import make_cluster
 
 
@@ -64,17 +64,17 @@ def test_static_site_and_job_have_a_log_source(name: str) -> None:
     """This holds without workers too, because the load balancers serve static sites."""
     cluster = make_cluster(m1="manager", b1="loadbalancer") if name == "site" else make_cluster(w1="worker")
     hosts: dict[str, Any] = {host.name: SimpleNamespace(host=host) for host in cluster.hosts}
-    fleet: Any = SimpleNamespace(
+    session: Any = SimpleNamespace(
         cluster=cluster, remotes=hosts, select=lambda selected: [hosts[host.name] for host in selected]
     )
     health = ServicesHealth(services=(ServiceHealth(name, 0, (), is_static=name == "site"),))
-    remotes, units = logs.resolve_log_source(fleet, health, "service", name)
+    remotes, units = logs.resolve_log_source(session, health, "service", name)
     assert [remote.host.name for remote in remotes] == (["b1"] if name == "site" else ["w1"])
     assert units
 
 
 def test_only_listed_host_units_can_be_read() -> None:
-    fleet = Fleet(make_cluster(w1="worker"))
-    assert logs.resolve_log_source(fleet, ServicesHealth(), "host", "w1/consul") == ([fleet["w1"]], ("consul",))
+    session = Session(make_cluster(w1="worker"))
+    assert logs.resolve_log_source(session, ServicesHealth(), "host", "w1/consul") == ([session["w1"]], ("consul",))
     with pytest.raises(InputError):
-        logs.resolve_log_source(fleet, ServicesHealth(), "host", "w1/ssh")
+        logs.resolve_log_source(session, ServicesHealth(), "host", "w1/ssh")

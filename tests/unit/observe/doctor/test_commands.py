@@ -115,7 +115,7 @@ def test_fix_requires_confirmation_and_diagnoses_again(
 ) -> None:
     started: list[str] = []
 
-    def start(_fleet: object, findings: tuple[Finding, ...], _report: object) -> list[HostError]:
+    def start(_session: object, findings: tuple[Finding, ...], _report: object) -> list[HostError]:
         started.extend(finding.line for finding in findings)
         return []
 

@@ -22,11 +22,11 @@ from fabfile.observe.doctor.diagnose import ALL_CHECKS, diagnose
 from fabfile.observe.doctor.model import AutoFix, Certificate, ConsulMember, Diagnostics
 from fabfile.observe.monitoring.model import Notification
 from fabfile.session.consul_client.unknown_credentials import CredentialKind, UnknownCredential
+from fabfile.session.context import Session
 from fabfile.session.facts.diagnostics import ClockOffset, Disk, MaintenanceHistory
 from fabfile.session.facts.manifest import File, Manifest, Unit
 from fabfile.session.facts.model import FileFact, FirewallRulesFact, LeftoverFault, LockFact, UnmanagedFirewall
 from fabfile.session.network.links import Link
-from fabfile.session.ssh.fleet import Fleet
 from nexus_agents.protocol.call_messages import LinkState
 from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
 from nexus_agents.protocol.delivery_health import Gap
@@ -593,7 +593,7 @@ def test_dead_host_is_reported_once() -> None:
 
 def test_unpinned_hosts_get_the_trust_hint_and_are_not_reported_as_down() -> None:
     errors = [HostKeyError(h.name, "the SSH key is unknown", f"inv trust --hosts {h.name}") for h in CLUSTER.hosts]
-    health = cluster_health_from_facts(Fleet(CLUSTER), {}, errors)
+    health = cluster_health_from_facts(Session(CLUSTER), {}, errors)
     diagnostics = replace(make_diagnostics(facts={h.name: None for h in CLUSTER.hosts}), health=health)
     assert [finding.fix_steps[0] for finding in diagnose(diagnostics).problems] == [error.hint for error in errors]
 

@@ -27,11 +27,11 @@ def test_start_units_starts_consul_first_and_continues_after_failure() -> None:
         commands.append((host, " ".join(argv[1:])))
         return CommandResult(int("start" in argv and host == "w2"), b"", "Job failed.\nsee the log" if host == "w2" else "")
 
-    fleet: Any = {h: SimpleNamespace(run=lambda argv, h=h, **_: run(h, argv)) for h in ("w1", "w2")}
+    session: Any = {h: SimpleNamespace(run=lambda argv, h=h, **_: run(h, argv)) for h in ("w1", "w2")}
     messages: list[str] = []
     disk_full, lock = (Finding("x", Severity.SOON, "x", (), ("w1",), None, auto_fix) for auto_fix in (None, AutoFix("heal")))
     findings = (disk_full, lock, stopped("caddy.service", "w1"), stopped("consul.service", "w1", "w2"))
-    errors = start_units(fleet, findings, messages.append)
+    errors = start_units(session, findings, messages.append)
     starts = [(host, command) for host, command in commands if command.startswith("start")]
     assert starts == [("w1", "start consul.service"), ("w2", "start consul.service"), ("w1", "start caddy.service")]
     assert commands[0] == ("w1", "reset-failed consul.service")
@@ -41,13 +41,13 @@ def test_start_units_starts_consul_first_and_continues_after_failure() -> None:
 
 def test_fix_is_refused_if_all_hosts_are_unreachable() -> None:
     """The cluster lock cannot be acquired, so nothing may be changed."""
-    fleet: Any = {}
-    with refused(Refusal.HOST_UNREACHABLE), hold_cluster_lock(fleet, ()):
+    session: Any = {}
+    with refused(Refusal.HOST_UNREACHABLE), hold_cluster_lock(session, ()):
         raise AssertionError("the body must not run without the lock")
 
 
 def test_start_timeout_exceeds_systemd_timeouts() -> None:
     run = Mock(return_value=CommandResult(0, b"", ""))
-    fleet: Any = {"w1": SimpleNamespace(run=run)}
-    start_units(fleet, [stopped("caddy.service", "w1")], lambda _: None)
+    session: Any = {"w1": SimpleNamespace(run=run)}
+    start_units(session, [stopped("caddy.service", "w1")], lambda _: None)
     assert run.call_args.kwargs["timeout"] > longest_restart()

@@ -84,7 +84,7 @@ def test_redis_that_init_adds_writes_before_it_replies(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("managers", "expected"), [(1, False), (2, False), (3, True)])
 def test_standbys_need_three_managers(monkeypatch: pytest.MonkeyPatch, managers: int, expected: bool) -> None:
     hosts = [replace(CLUSTER.hosts[0], name=f"w{n}", roles=("worker", "manager")[: 1 + (n < managers)]) for n in range(3)]
-    monkeypatch.setattr(operations, "Fleet", lambda _, workers: nullcontext(workers))
+    monkeypatch.setattr(operations, "Session", lambda _, workers: nullcontext(workers))
     monkeypatch.setattr(operations, "fetch_images", lambda workers, *_: {w.name: HostImage(usable=1 << 40) for w in workers})
     assert operations._supports_standbys(CLUSTER, hosts) is expected
 

@@ -40,7 +40,7 @@ def test_renamed_volume_still_belongs_to_the_removed_application() -> None:
 
 
 def observe(monkeypatch: pytest.MonkeyPatch, survey: VolumeSurvey, **volumes: str) -> Mock:
-    """Return a fleet whose cluster has these removed applications, each with one volume."""
+    """Return a session whose cluster has these removed applications, each with one volume."""
     published = Published(records={app: ApplicationRecord(volumes=(volume,)) for app, volume in volumes.items()})
     monkeypatch.setattr(operations, "fetch_published_services", lambda _: published)
     monkeypatch.setattr(operations, "survey_volumes", lambda *_, **__: (survey, []))
@@ -48,35 +48,35 @@ def observe(monkeypatch: pytest.MonkeyPatch, survey: VolumeSurvey, **volumes: st
 
 
 def test_unreachable_worker_may_have_a_volume_without_a_placement(monkeypatch: pytest.MonkeyPatch) -> None:
-    fleet = observe(monkeypatch, VolumeSurvey(unreachable={"w1": "timed out"}), shop="shop_data")
-    assert not operations.plan_removal(fleet, "shop", delete_volumes=False).is_complete
+    session = observe(monkeypatch, VolumeSurvey(unreachable={"w1": "timed out"}), shop="shop_data")
+    assert not operations.plan_removal(session, "shop", delete_volumes=False).is_complete
     with refused(Refusal.HOST_UNREACHABLE, naming="w1"):
-        operations.plan_removal(fleet, "shop", delete_volumes=True)
+        operations.plan_removal(session, "shop", delete_volumes=True)
 
 
 def test_volume_that_another_application_claims_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     survey = VolumeSurvey(directories=(VolumeDirectory("shop_data", "w1"),))
-    fleet = observe(monkeypatch, survey, shop="shop_data", default="shop_data")
-    assert operations.plan_removal(fleet, "shop", delete_volumes=True).directories == ()
+    session = observe(monkeypatch, survey, shop="shop_data", default="shop_data")
+    assert operations.plan_removal(session, "shop", delete_volumes=True).directories == ()
 
 
 def test_secrets_of_an_undeployed_preview_can_be_removed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    fleet = observe(monkeypatch, VolumeSurvey())
-    fleet.cluster = replace(CLUSTER, state=tmp_path / "state")
-    set_secret(fleet.cluster, "PASSWORD", "x", 1, "shop-pr-1")
-    assert operations.plan_removal(fleet, "shop-pr-1", delete_volumes=True).is_complete
+    session = observe(monkeypatch, VolumeSurvey())
+    session.cluster = replace(CLUSTER, state=tmp_path / "state")
+    set_secret(session.cluster, "PASSWORD", "x", 1, "shop-pr-1")
+    assert operations.plan_removal(session, "shop-pr-1", delete_volumes=True).is_complete
     for name, delete_volumes in (("shop-pr-1", False), ("shop-pr-2", True)):
         with pytest.raises(InputError, match="application not found"):
-            operations.plan_removal(fleet, name, delete_volumes=delete_volumes)
+            operations.plan_removal(session, name, delete_volumes=delete_volumes)
 
 
 def test_secrets_stay_even_without_a_volume(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     published = published_applications(parse_application("shop", web={"image": "web:1"}))
     monkeypatch.setattr(operations, "fetch_published_services", lambda _: published)
-    fleet = Mock(cluster=replace(CLUSTER, state=tmp_path / "state"))
-    assert operations.plan_removal(fleet, "shop", delete_volumes=False).is_complete
-    set_secret(fleet.cluster, "PASSWORD", "x", 1, "shop")
-    assert not operations.plan_removal(fleet, "shop", delete_volumes=False).is_complete
+    session = Mock(cluster=replace(CLUSTER, state=tmp_path / "state"))
+    assert operations.plan_removal(session, "shop", delete_volumes=False).is_complete
+    set_secret(session.cluster, "PASSWORD", "x", 1, "shop")
+    assert not operations.plan_removal(session, "shop", delete_volumes=False).is_complete
 
 
 def test_only_old_copies_of_its_own_volumes_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,8 +84,8 @@ def test_only_old_copies_of_its_own_volumes_are_deleted(monkeypatch: pytest.Monk
     claimed = "shop_data.moved-20250101T000000Z"
     names = (*own, claimed, "shop_data.other", "shop-pr-1_data.replaced-20260101T000000Z")
     survey = VolumeSurvey(directories=tuple(VolumeDirectory(name, "w1") for name in names))
-    fleet = observe(monkeypatch, survey, shop="shop_data", default=claimed)
-    assert [d.name for d in operations.plan_removal(fleet, "shop", delete_volumes=True).directories] == own
+    session = observe(monkeypatch, survey, shop="shop_data", default=claimed)
+    assert [d.name for d in operations.plan_removal(session, "shop", delete_volumes=True).directories] == own
 
 
 @pytest.mark.parametrize(("name", "image", "count"), [("web", "web:1", 0), ("web", "web:2", 1), ("other", "web:1", 1)])

@@ -64,7 +64,7 @@ class FakeServer:
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> FakeServer:
     fake = FakeServer()
-    monkeypatch.setattr(rotation, "Fleet", lambda cluster: nullcontext(SimpleNamespace(cluster=cluster)))
+    monkeypatch.setattr(rotation, "Session", lambda cluster: nullcontext(SimpleNamespace(cluster=cluster)))
     monkeypatch.setattr(rotation, "_reachable_manager", lambda _: fake)
     monkeypatch.setattr(rotation, "take_safety_snapshot", noop)
     return fake

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,7 +23,7 @@ NOW = 1_700_000_000
 
 
 class FakeCluster:
-    """A fleet and its Consul. `deploys` has the hosts whose key each deploy changed, and whether placement was paused."""
+    """A session and its Consul. `deploys` has the hosts whose key each deploy changed, and whether placement was paused."""
 
     def __init__(self, directory: Path) -> None:
         self.cluster, self.vault = make_cluster(m1="manager", w1="worker", w2="worker"), Vault(directory)
@@ -68,12 +70,10 @@ def fake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
         return ServicesHealth(primary="m1", paused={"all": "paused"} if fake.pause else {})
 
     for module in (rotation, drain):
-        monkeypatch.setattr(module, "manager_remotes", lambda _: [])
         monkeypatch.setattr(module, "fetch_services_health", health)
-    monkeypatch.setattr(rotation, "query_first_server", fake.query)
-    monkeypatch.setattr(drain, "KvStore", lambda _: fake)
     monkeypatch.setattr(drain, "fetch_manager_time", lambda _: NOW)
-    monkeypatch.setattr(rotation, "Fleet", lambda _: nullcontext(fake))
+    session = Mock(cluster=fake.cluster, probe=fake.probe, query=partial(fake.query, []), store=fake)
+    monkeypatch.setattr(rotation, "Session", lambda _: nullcontext(session))
     monkeypatch.setattr(rotation, "member_liveness", lambda _: {h.name: h.name not in fake.dead for h in fake.cluster.hosts})
     monkeypatch.setattr(rotation, "SETTLE_TIMEOUT", -1.0)
     return fake

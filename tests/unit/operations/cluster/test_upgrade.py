@@ -27,16 +27,15 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     (tmp_path / "hosts.yml").write_text(HOSTS)
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
-    monkeypatch.setattr(cluster_upgrade, "manager_remotes", lambda _: [])
     return load_hosts_file(None, {"HOME": "/"}, tmp_path)[0]
 
 
 def upgrade(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, **steps: Mock) -> None:
     """Upgrade a cluster whose hosts already have the version. `steps` replace those of the deploy."""
 
-    def prepare(fleet: Any, _: Any) -> DeployPlan:
-        assert (fleet.cluster.consul, fleet.cluster.text) == (BinarySource("1.22.7"), HOSTS_WITH_VERSION)
-        return deploy_plan(cluster_plan({}, {}, cluster=fleet.cluster))
+    def prepare(session: Any, _: Any) -> DeployPlan:
+        assert (session.cluster.consul, session.cluster.text) == (BinarySource("1.22.7"), HOSTS_WITH_VERSION)
+        return deploy_plan(cluster_plan({}, {}, cluster=session.cluster))
 
     for name, step in {"prepare_deploy": prepare, **steps}.items():
         monkeypatch.setattr(cluster_upgrade, name, step)

@@ -21,6 +21,7 @@ from fabfile.deploy.plan.model import Observation
 from fabfile.deploy.steps import delivery, release_commands, waiting
 from fabfile.deploy.steps.publication import Publish
 from fabfile.deploy.views import plan_lines
+from fabfile.session.console.output import print_message
 from fabfile.session.workspace.state import StateDirectory
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from tests.support.cli_types import RunCli
@@ -41,7 +42,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     builds: Any = {"consul": {"amd64": artifact("consul", "1.21.0")}}
     cluster = replace(make_cluster(m1="manager", m2="manager"), state=tmp_path)
     fakes = {
-        "Fleet": MagicMock(),
+        "Session": MagicMock(),
         "observe_cluster": lambda *_, **__: Observation(fake.facts),
         "plan_cluster": lambda *_: cluster_plan(fake.facts, plans, cluster=cluster, binaries=builds),
         "fetch_consul_versions": fake.versions,
@@ -50,9 +51,8 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "push_inventory": lambda *_, **__: (),
         "has_leader": lambda *_, **__: False,
         "find_deploy_risks": lambda *_: (),
-        "require_supported_cluster": lambda *_, **_options: frozenset(),
         "fetch_workload": lambda *_: None,
-        **dict.fromkeys(("cluster_lock", "application_lock", "hosts_to_lock", "resolve_cluster", "push_state"), MagicMock()),
+        **dict.fromkeys(("hosts_to_lock", "resolve_cluster", "push_state"), MagicMock()),
         **dict.fromkeys(("fetch_acl_drift", "refuse_orphans_and_duplicates", "refuse_unlisted_members"), Mock()),
         **dict.fromkeys(("refuse_unlisted_primary", "_publish", "prune"), Mock()),
         "describe_recovery": lambda _: "",
@@ -61,7 +61,9 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "wait_for_services": fake.wait,
         "check_application_works": lambda *_, **__: [],
     }
-    fakes["Fleet"].return_value.__enter__.return_value.cluster = cluster
+    session = fakes["Session"].return_value.__enter__.return_value
+    session.cluster, session.report = cluster, print_message
+    session.check_probed_versions.return_value = frozenset()
     steps = (delivery, release_commands, waiting)
     for module in (deploy_commands, deploy_operations, cluster_flow, application_flow, observe, *steps):
         for name in fakes.keys() & vars(module).keys():

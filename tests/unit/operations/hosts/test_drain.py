@@ -37,7 +37,6 @@ def wait(
 
     for module in (drain, health_wait):
         monkeypatch.setattr(module, "time", Mock(monotonic=lambda: now[0], sleep=sleep))
-    monkeypatch.setattr(drain, "manager_remotes", lambda _: [])
     monkeypatch.setattr(drain, "fetch_services_health", health)
     monkeypatch.setattr(drain, "undrain_host", lambda *_: messages.append("undrained"))
     return drain.wait_until_empty(Mock(), "w1", messages.append), now[0], messages
@@ -67,7 +66,6 @@ def test_unacknowledged_drain_is_refused(primary: str | None, monkeypatch: pytes
 
 def test_drain_wait_is_refused_while_placement_is_paused(monkeypatch: pytest.MonkeyPatch) -> None:
     """No service would move."""
-    monkeypatch.setattr(drain, "manager_remotes", lambda _: [])
     health = ServicesHealth(drained=(DrainedHost("w1"),), paused={"all": "placement is paused until 12:00"})
     monkeypatch.setattr(drain, "fetch_services_health", lambda _: health)
     with refused(Refusal.PLACEMENT_PAUSED, naming="until 12:00") as caught:

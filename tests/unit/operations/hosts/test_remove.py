@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -27,6 +27,7 @@ from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.view import KvView
 from tests.support.cli_types import RunCli
+from tests.support.sessions import StubSession
 
 HOSTS = """cluster: c
 hosts:
@@ -56,20 +57,9 @@ class FakeSteps:
         return run
 
 
-class FakeFleet:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-
-    def __enter__(self) -> FakeFleet:
-        return self
-
-    def __exit__(self, *_: object) -> None: ...
-
-    def __getitem__(self, name: str) -> str:
-        return name
-
-    def select(self, hosts: Iterable[Host]) -> list[str]:
-        return [host.name for host in hosts]
+class FakeSession(StubSession):
+    def __init__(self, cluster: Cluster, **_: bool) -> None:
+        super().__init__(cluster, {host.name: SimpleNamespace(host=host) for host in cluster.hosts})
 
 
 @pytest.fixture
@@ -79,16 +69,16 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
 
-    def plan_removal(fleet: FakeFleet, host: Host, dead: bool, leave: bool) -> Removal:
+    def plan_removal(session: FakeSession, host: Host, dead: bool, leave: bool) -> Removal:
         workload = Workload(
-            hosts={h.name: ClusterHost(address="198.19.1.1", roles=h.roles) for h in fleet.cluster.hosts},
+            hosts={h.name: ClusterHost(address="198.19.1.1", roles=h.roles) for h in session.cluster.hosts},
             specs={service.name: service.spec() for service in fake.deployed},
             routes=[route for service in fake.deployed for route in service.route_entries()],
         )
         quorum, outage = Quorum(frozenset({"m1"}), {}), predict_drain(workload, host.name)
-        return Removal(fleet.cluster, host, dead, leave_volumes=leave, quorum=quorum, outage=outage)
+        return Removal(session.cluster, host, dead, leave_volumes=leave, quorum=quorum, outage=outage)
 
-    monkeypatch.setattr("fabfile.operations.hosts.commands.membership.Fleet", FakeFleet)
+    monkeypatch.setattr("fabfile.operations.hosts.commands.membership.Session", FakeSession)
     monkeypatch.setattr("fabfile.operations.hosts.commands.membership.plan_removal", plan_removal)
     monkeypatch.setattr(remove.hosts_drain, "drain_host", fake.step("drain"))
     monkeypatch.setattr(
@@ -97,7 +87,7 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
         fake.step("empty", lambda: (DrainedHost("w1", remaining=fake.remaining, acknowledged=True), "")),
     )
     monkeypatch.setattr(remove, "_hosts_that_run_commands", lambda remotes: remotes)
-    monkeypatch.setattr(remove.lock, "cluster_lock", lambda *_: nullcontext())
+    monkeypatch.setattr(FakeSession, "cluster_lock", lambda *_: nullcontext())
     monkeypatch.setattr(remove.gates, "fetch_stable_quorum", lambda _: fake.quorum)
     monkeypatch.setattr(remove, "undo_faults", lambda *_: None)
     monkeypatch.setattr(remove, "leave_consul", fake.step("leave"))

@@ -32,7 +32,7 @@ from tests.support.cli_types import RunCli
 from tests.support.samples.cluster import CLUSTER, bare_facts
 
 from . import test_remove
-from .test_remove import HOSTS, NEEDS_SECRET, FakeFleet, FakeSteps
+from .test_remove import HOSTS, NEEDS_SECRET, FakeSession, FakeSteps
 
 steps = test_remove.steps
 NEW = HOSTS.replace("w1: {ssh: b,", "w1: {ssh: 192.0.2.9,")
@@ -55,9 +55,9 @@ class FakeMachines:
 def machines(steps: FakeSteps, monkeypatch: pytest.MonkeyPatch) -> FakeMachines:
     fake = FakeMachines()
 
-    def plan_removal(fleet: FakeFleet, host: Host, dead: bool, leave: bool, command: str) -> Removal:
+    def plan_removal(session: FakeSession, host: Host, dead: bool, leave: bool, command: str) -> Removal:
         return Removal(
-            fleet.cluster,
+            session.cluster,
             host,
             dead,
             "its key has CHANGED" if fake.key_changed else "",
@@ -99,7 +99,7 @@ def machines(steps: FakeSteps, monkeypatch: pytest.MonkeyPatch) -> FakeMachines:
     monkeypatch.setattr(membership, "confirm_deploy", Mock())
     monkeypatch.setattr(membership, "apply_deploy", step_with_effect("deploy", lambda *_: fake.deployed.add("192.0.2.9")))
     monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: KvView())
-    monkeypatch.setattr(hosts_replace, "Fleet", FakeFleet)
+    monkeypatch.setattr(hosts_replace, "Session", FakeSession)
     monkeypatch.setattr(hosts_replace.drain, "wait_until_undrained", lambda *_: ServicesHealth())
     Vault(Path(".nexus/c").absolute()).ensure(parse_hosts_text(HOSTS, Path("hosts.yml")))
     return fake
@@ -168,7 +168,7 @@ def test_unavailable_binary_is_reported_before_any_change(monkeypatch: pytest.Mo
     """The new machine may have another architecture, or a download may fail. The old host must still be serving."""
     cluster = replace(CLUSTER, state=tmp_path, consul=BinarySource(file=tmp_path / "missing"))
     monkeypatch.setattr(hosts_replace, "trust_host", lambda *_, **__: None)
-    monkeypatch.setattr(hosts_replace, "Fleet", lambda *_: FakeFleet(cluster))
+    monkeypatch.setattr(hosts_replace, "Session", lambda *_: FakeSession(cluster))
     monkeypatch.setattr(hosts_replace, "probe_hosts", lambda *_: ({"w1": bare_facts()}, ()))
     with pytest.raises(NexusError, match="missing"):
         hosts_replace.validate_new_machine(Removal(cluster, cluster.host("w1")), Services(), cluster.host("w1"), "", True)

@@ -89,7 +89,7 @@ def test_kv_reads_use_consistent_mode() -> None:
     )
     Consul(host).kv.get("x")
     KvStore([host]).get_prefixes(["x"])
-    read_published_services([host])
+    read_published_services(KvStore([host]))
     assert ["consistent" in path for path in paths] == [True] * 3
 
 

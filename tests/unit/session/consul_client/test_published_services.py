@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
+from fabfile.session.consul_client.kv import KvStore
 from fabfile.session.consul_client.published_services import read_published_services
 from fabfile.session.ssh.consul_http import HttpResponse
 from nexus_agents.protocol import keys
@@ -194,7 +195,7 @@ def read(values: dict[str, Any], status: int = 200) -> Published | None:
     responses = [HttpResponse(status, HEADERS, encode({"Results": results or None}))]
     http = SimpleNamespace(request=lambda *_: responses.pop())
     server: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, is_disconnected=False, http=http)
-    return read_published_services([server])
+    return read_published_services(KvStore([server]))
 
 
 def test_hosts_are_read_without_a_request_of_their_own() -> None:

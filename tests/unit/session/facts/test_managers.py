@@ -74,7 +74,7 @@ def test_new_managers_join_first_if_restart_would_lose_quorum(m3: Facts, action:
     )
 
 
-def fleet(managers: int, former: int, down: int = 0, unreachable: int = 0) -> tuple[Cluster, dict[str, Facts]]:
+def session(managers: int, former: int, down: int = 0, unreachable: int = 0) -> tuple[Cluster, dict[str, Facts]]:
     """Return a cluster and its facts. `down` and `unreachable` count managers; `former` counts demoted ones."""
     names = [f"m{n}" for n in range(managers)]
     cluster = make_cluster(**dict.fromkeys(names, "manager"), **{f"w{n}": "worker" for n in range(former + 1)})
@@ -99,7 +99,7 @@ def fleet(managers: int, former: int, down: int = 0, unreachable: int = 0) -> tu
 )
 def test_demotion_requires_remaining_majority(allowed: bool, counts: dict[str, int]) -> None:
     """Without one, the demoted managers could not be removed from Raft, and no leader could be elected again."""
-    cluster, facts = fleet(**counts)
+    cluster, facts = session(**counts)
     assert len(demoted_managers(cluster, facts)) == counts["former"]
     if allowed:
         check_quorum_preserved(cluster, facts, cluster.hosts)
@@ -110,7 +110,7 @@ def test_demotion_requires_remaining_majority(allowed: bool, counts: dict[str, i
 
 
 def test_demoting_manager_warns_about_its_credentials() -> None:
-    (warning,) = demotion_warnings(*fleet(managers=3, former=1))
+    (warning,) = demotion_warnings(*session(managers=3, former=1))
     assert warning.startswith("w0 ")
     assert "secrets.rotate tokens" in warning
-    assert demotion_warnings(*fleet(managers=3, former=0)) == []
+    assert demotion_warnings(*session(managers=3, former=0)) == []

@@ -11,7 +11,7 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services
 from fabfile.deploy.delivery.file_contents import with_secret_digests
-from fabfile.session.ssh.fleet import Fleet
+from fabfile.session.context import Session
 from fabfile.session.workspace.vault.service_secrets import require_secrets, set_secret
 from fabfile.session.workspace.vault.store import Vault
 from fabfile.storage.postgres.passwords import plan_passwords, store_passwords, with_passwords
@@ -24,8 +24,8 @@ OWNER, ADMIN = "shop/DB_PASSWORD", "shop/DB_ADMIN_PASSWORD"
 
 def plan(secrets: Secrets, deployed: Services | None = None) -> dict[str, str]:
     published = Published() if deployed is None else as_published(deployed, volume_hosts={"shop_db-data": "w1"})
-    with Fleet(CLUSTER) as fleet:
-        return plan_passwords(fleet, SERVICES, (), published, secrets)
+    with Session(CLUSTER) as session:
+        return plan_passwords(session, SERVICES, (), published, secrets)
 
 
 def plain_database(**env: str) -> Services:

@@ -28,7 +28,7 @@ REPLICATED = VolumeSurvey(specs=tuple(database_specs("w1", "w2", "").values()))
 
 
 def select(survey: VolumeSurvey, copy_on: str = "") -> Volume:
-    return select_volume(VolumeContext(MagicMock(), [], survey, "volume.test", print, Services()), "data", copy_on=copy_on)
+    return select_volume(VolumeContext(MagicMock(), survey, "volume.test", Services()), "data", copy_on=copy_on)
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from fabfile.health.services import ServicesHealth
 from fabfile.session.consul_client.ownership import cluster_fingerprint
-from fabfile.session.ssh import fleet
+from fabfile.session.context import Session
 from fabfile.session.workspace.vault.store import Vault
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
@@ -33,11 +33,10 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
 def hosts(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeHosts]:
     """A cluster with a state directory and secrets. It has a primary, and all services are ready."""
     consul.call("DELETE", "/v1/kv/?recurse")
-    real_fleet = fleet.Fleet
     with volume_hosts(tmp_path) as started:
 
-        def connect(_: object) -> fleet.Fleet:
-            connected = real_fleet(started.fleet.cluster)
+        def connect(_: object) -> Session:
+            connected = Session(started.session.cluster)
             connected["m1"].http = Api(consul)  # type: ignore[assignment]
             return connected
 
@@ -45,13 +44,15 @@ def hosts(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
         monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "state-root"))
-        monkeypatch.setattr("fabfile.operations.cluster.commands.snapshot.Fleet", connect)  # ignores the hosts in hosts.yml
+        monkeypatch.setattr(
+            "fabfile.operations.cluster.commands.snapshot.Session", connect
+        )  # ignores the hosts in hosts.yml
         monkeypatch.setattr(
             "fabfile.operations.cluster.commands.snapshot.fetch_services_health",
             lambda _: ServicesHealth(primary="m1", epoch=109),
         )
         monkeypatch.setattr("fabfile.operations.cluster.commands.snapshot.wait_until_converged", lambda *_: True)
-        secrets = Vault(tmp_path / "state-root/c").ensure(started.fleet.cluster)
+        secrets = Vault(tmp_path / "state-root/c").ensure(started.session.cluster)
         consul.call("PUT", f"/v1/kv/{keys.OWNERSHIP}", {"cluster": cluster_fingerprint(secrets), "state": "owner"})
         yield started
 

@@ -20,12 +20,13 @@ from fabfile.session.ssh.execute import CommandResult
 from nexus_agents.protocol import keys
 from tests.sim.consul_model.backends import RealConsul, consul_artifact, consul_binary
 from tests.support.samples.cluster import make_cluster
+from tests.support.sessions import session_of
 
 CLUSTER = make_cluster(m1="manager")
 
 
 class Manager:
-    """A fake Remote backed by a local Consul process. It also acts as its own one-host fleet."""
+    """A fake Remote backed by a local Consul process."""
 
     host, cluster, token = CLUSTER.hosts[0], CLUSTER, None
 
@@ -37,9 +38,6 @@ class Manager:
     @property
     def http(self) -> Manager:
         return self
-
-    def select(self, _: object) -> list[Manager]:
-        return [self]
 
     def request(self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None) -> HttpResponse:
         connection = http.client.HTTPConnection("127.0.0.1", self._consul.port, timeout=20)
@@ -67,21 +65,21 @@ def test_rolling_state_is_saved_and_loaded_per_command(manager: Any) -> None:
     """A state without pending hosts is deleted."""
     hosts = {"w1": HostBaseline("a:1", ("cron.service",), True), "w2": HostBaseline("b:1", (), False, True, {"web": "r1"})}
     state = RollingState(1_700_000_000, "ann@laptop", hosts, ("m1",))
-    assert rolling.load_rolling_state(manager, "host.reboot") is None
-    rolling.save_rolling_state(manager, "host.reboot", state)
-    assert rolling.load_rolling_state(manager, "host.reboot") == state
-    assert rolling.load_rolling_state(manager, "host.update") is None
-    rolling.save_rolling_state(manager, "host.reboot", state.with_done("w1").with_done("w2"))
-    assert rolling.load_rolling_state(manager, "host.reboot") is None
+    assert rolling.load_rolling_state(session_of([manager]), "host.reboot") is None
+    rolling.save_rolling_state(session_of([manager]), "host.reboot", state)
+    assert rolling.load_rolling_state(session_of([manager]), "host.reboot") == state
+    assert rolling.load_rolling_state(session_of([manager]), "host.update") is None
+    rolling.save_rolling_state(session_of([manager]), "host.reboot", state.with_done("w1").with_done("w2"))
+    assert rolling.load_rolling_state(session_of([manager]), "host.reboot") is None
 
 
 def test_corrupt_rolling_state_is_reported_with_hint(manager: Any) -> None:
     key = f"{keys.ROLLING_OPERATIONS}host.reboot"
     manager.request("PUT", f"/v1/kv/{key}", b'{"hosts": 5}')
     with pytest.raises(HostError) as caught:
-        rolling.load_rolling_state(manager, "host.reboot")
+        rolling.load_rolling_state(session_of([manager]), "host.reboot")
     assert caught.value.hint == f"inv consul -- kv delete {key}"
 
 
 def test_consul_versions_are_read_from_members(manager: Any) -> None:
-    assert fetch_consul_versions([manager]) == {"m1": consul_artifact().version_text}
+    assert fetch_consul_versions(session_of([manager])) == {"m1": consul_artifact().version_text}

@@ -11,7 +11,7 @@ from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.health.services import ServicesHealth
 from fabfile.operations.hosts import drain
 from tests.support.cli_types import RunCli
-from tests.unit.operations.hosts.test_remove import HOSTS, FakeFleet
+from tests.unit.operations.hosts.test_remove import HOSTS, FakeSession
 
 MOVING = DrainedHost("w1", acknowledged=True, remaining=(RemainingService("web", "until it is ready on w2"),))
 
@@ -22,7 +22,7 @@ def test_drain_json_is_complete_with_and_without_wait(
 ) -> None:
     (tmp_path / "hosts.yml").write_text(HOSTS)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("fabfile.operations.hosts.commands.maintenance.Fleet", FakeFleet)
+    monkeypatch.setattr("fabfile.operations.hosts.commands.maintenance.Session", FakeSession)
     monkeypatch.setattr(
         "fabfile.operations.hosts.commands.maintenance.fetch_services_health", lambda _: ServicesHealth(drained=(MOVING,))
     )

@@ -21,6 +21,7 @@ from fabfile.session.ssh.execute import CommandResult
 from nexus_agents.protocol.call_messages import LinkState
 from tests.support.refusals import refused
 from tests.support.samples.cluster import make_cluster
+from tests.support.sessions import StubSession
 from tests.support.unit_timeouts import longest_restart
 
 CLUSTER = make_cluster(m1="manager", m2="manager", m3="manager", w1="worker")
@@ -70,15 +71,6 @@ class FakeRemote:
         return CommandResult(0, f"Id={unit}.service\nLoadState=loaded\nActiveState={state}\nSubState=x\n".encode(), "")
 
 
-class FakeFleet(dict[str, FakeRemote]):
-    """A fake fleet of all hosts."""
-
-    cluster = CLUSTER
-
-    def select(self, hosts: Iterable[Host]) -> list[FakeRemote]:
-        return [self[h.name] for h in hosts]
-
-
 @pytest.fixture
 def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(restart, "_STARTUP_DELAY", 0.0)
@@ -94,12 +86,12 @@ class _FakeStateDirectory:
         return {h.name: HostAddress("10.0.0.9", "10.0.0.9", mesh=h.ssh) for h in CLUSTER.hosts}
 
 
-def make_fleet(calls: list[str], unhealthy: Iterable[str] = (), broken: Iterable[str] = ()) -> Any:
-    return FakeFleet({h.name: FakeRemote(h, calls, {*unhealthy}, {*broken}) for h in CLUSTER.hosts})
+def make_session(calls: list[str], unhealthy: Iterable[str] = (), broken: Iterable[str] = ()) -> Any:
+    return StubSession(CLUSTER, {h.name: FakeRemote(h, calls, {*unhealthy}, {*broken}) for h in CLUSTER.hosts})
 
 
-def restart_all(fleet: Any, unit: str) -> None:
-    run_restart(fleet, plan_restart(fleet, CLUSTER.hosts, unit), "a test", lambda *_: None)
+def restart_all(session: Any, unit: str) -> None:
+    run_restart(session, plan_restart(session, CLUSTER.hosts, unit), "a test", lambda *_: None)
 
 
 def restarts(calls: list[str]) -> list[str]:
@@ -108,44 +100,44 @@ def restarts(calls: list[str]) -> list[str]:
 
 def test_consul_restarts_one_host_at_a_time_under_lock(calls: list[str]) -> None:
     """m2 is the Raft leader, so it is the last manager."""
-    restart_all(make_fleet(calls), "consul")
+    restart_all(make_session(calls), "consul")
     assert restarts(calls) == [f"{name} restart consul" for name in ("m1", "m3", "m2", "w1")]
     assert sorted(calls[:4]) == ["m1 take", "m2 take", "m3 take", "w1 take"]
     assert sorted(calls[-4:]) == ["m1 release", "m2 release", "m3 release", "w1 release"]
 
 
 def test_restart_timeout_exceeds_systemd_timeouts(calls: list[str]) -> None:
-    fleet = make_fleet(calls)
-    fleet["w1"].run = run = Mock(wraps=fleet["w1"].run)
-    restart_all(fleet, "consul")
+    session = make_session(calls)
+    session["w1"].run = run = Mock(wraps=session["w1"].run)
+    restart_all(session, "consul")
     [timeout] = [call.kwargs["timeout"] for call in run.call_args_list if call.args[0][1] == "restart"]
     assert timeout > longest_restart()
 
 
 def test_degraded_quorum_is_refused_before_any_restart(calls: list[str]) -> None:
     with refused(Refusal.QUORUM_AT_RISK, naming=("m1", "m3 is unreachable from its peers")):
-        restart_all(make_fleet(calls, unhealthy=["m3"]), "consul")
+        restart_all(make_session(calls, unhealthy=["m3"]), "consul")
     assert calls == []
 
 
 def test_quorum_is_checked_again_after_confirmation(calls: list[str]) -> None:
     """A manager may fail while the operator reads the prompt."""
     unhealthy = set[str]()
-    fleet: Any = FakeFleet({h.name: FakeRemote(h, calls, unhealthy, set()) for h in CLUSTER.hosts})
-    planned = plan_restart(fleet, CLUSTER.hosts, "consul")
+    session: Any = StubSession(CLUSTER, {h.name: FakeRemote(h, calls, unhealthy, set()) for h in CLUSTER.hosts})
+    planned = plan_restart(session, CLUSTER.hosts, "consul")
     unhealthy.add("m3")
     with refused(Refusal.QUORUM_AT_RISK):
-        run_restart(fleet, planned, "a test", lambda *_: None)
+        run_restart(session, planned, "a test", lambda *_: None)
     assert restarts(calls) == []
 
 
 def test_unmanaged_unit_restarts_without_lock(calls: list[str]) -> None:
     """A failed unit is reset first. If it fails again, the remaining hosts are skipped."""
-    restart_all(make_fleet(calls), "docker")
+    restart_all(make_session(calls), "docker")
     assert calls == [f"{h.name} restart docker" for h in CLUSTER.hosts]
     calls.clear()
     with pytest.raises(ApplyError, match=r"^m1: docker.service is still unhealthy after 0 s: it is failed") as failed:
-        restart_all(make_fleet(calls, broken=["docker"]), "docker")
+        restart_all(make_session(calls, broken=["docker"]), "docker")
     assert calls == ["m1 reset-failed docker", "m1 restart docker"]
     assert failed.value.hint == "inv host.logs m1 --unit docker.service"
 
@@ -153,17 +145,17 @@ def test_unmanaged_unit_restarts_without_lock(calls: list[str]) -> None:
 def test_docker_restart_on_multiple_workers_is_refused(calls: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(globals(), "CLUSTER", make_cluster(m1="manager", w1="worker", w2="worker"))
     with refused(Refusal.OUTAGE_RISK):
-        restart_all(make_fleet(calls), "docker")
+        restart_all(make_session(calls), "docker")
     assert calls == []
 
 
 def test_firewall_is_reloaded_instead_of_restarted(calls: list[str]) -> None:
-    restart_all(make_fleet(calls), "nexus-firewall")
+    restart_all(make_session(calls), "nexus-firewall")
     assert restarts(calls) == [f"{h.name} reload-or-restart nexus-firewall" for h in CLUSTER.hosts]
 
 
 def fake_links(monkeypatch: pytest.MonkeyPatch, is_down: Callable[[str], bool]) -> None:
-    def measure(_fleet: object, targets: dict[str, set[str]], *_: object) -> tuple[list[Link], list[object]]:
+    def measure(_session: object, targets: dict[str, set[str]], *_: object) -> tuple[list[Link], list[object]]:
         [(source, peers)] = targets.items()
         return [Link(source, peer, LinkState.NO_HANDSHAKE if is_down(peer) else LinkState.UP) for peer in peers], []
 
@@ -174,7 +166,7 @@ def test_mesh_restarts_on_leader_last_and_ignores_links_that_were_down(
     calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fake_links(monkeypatch, lambda peer: peer == "w1")
-    restart_all(make_fleet(calls), "nexus-mesh")
+    restart_all(make_session(calls), "nexus-mesh")
     assert restarts(calls) == [f"{name} restart nexus-mesh" for name in ("m1", "m3", "m2", "w1")]
 
 
@@ -182,11 +174,11 @@ def test_mesh_restart_stops_at_a_host_whose_links_do_not_return(calls: list[str]
     fake_links(monkeypatch, lambda _: bool(restarts(calls)))
     monkeypatch.setattr("fabfile.deploy.rollout.gates.HEALTHY_TIMEOUT", 0.0)
     with pytest.raises(ApplyError):
-        restart_all(make_fleet(calls), "nexus-mesh")
+        restart_all(make_session(calls), "nexus-mesh")
     assert restarts(calls) == ["m1 restart nexus-mesh"]
 
 
 def test_mesh_restart_is_refused_if_the_quorum_needs_the_host(calls: list[str]) -> None:
     with refused(Refusal.QUORUM_AT_RISK, naming="m1"):
-        restart_all(make_fleet(calls, unhealthy=["m3"]), "nexus-mesh")
+        restart_all(make_session(calls, unhealthy=["m3"]), "nexus-mesh")
     assert restarts(calls) == []

@@ -34,6 +34,7 @@ from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import Replicas, VolumeMount
 from tests.support.messages import make_spec
+from tests.support.sessions import StubSession
 
 HOSTS = """cluster: c
 hosts:
@@ -103,20 +104,9 @@ class FakeRemote:
             raise HostError(self.unreachable, "192.0.2.1:22 is closed")
 
 
-class FakeFleet:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.remotes = cluster, {host.name: FakeRemote(host) for host in cluster.hosts}
-
-    def __enter__(self) -> FakeFleet:
-        return self
-
-    def __exit__(self, *_: object) -> None: ...
-
-    def __getitem__(self, name: str) -> FakeRemote:
-        return self.remotes[name]
-
-    def select(self, hosts: Iterable[Host]) -> list[FakeRemote]:
-        return [self.remotes[host.name] for host in hosts]
+class FakeSession(StubSession):
+    def __init__(self, cluster: Cluster, **_: bool) -> None:
+        super().__init__(cluster, {host.name: FakeRemote(host) for host in cluster.hosts})
 
 
 @pytest.fixture
@@ -126,8 +116,8 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
 
-    def fetch_health(fleet: FakeFleet) -> ClusterHealth:
-        fake.cluster = fleet.cluster
+    def fetch_health(session: FakeSession) -> ClusterHealth:
+        fake.cluster = session.cluster
         return fake.health()
 
     def save_state(_: object, __: str, state: RollingState) -> None:
@@ -162,7 +152,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
             raise HostError(remote.host.name, "192.0.2.4:22 is closed")
         return str(fake.boots[remote.host.name])
 
-    def check_capacity(_: object, name: str, awaited: Mapping[str, str], __: object) -> None:
+    def check_capacity(_: object, name: str, awaited: Mapping[str, str]) -> None:
         fake.awaited = set(awaited)
         if fake.blocker:
             raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"{name} cannot go down now: {fake.blocker}")
@@ -173,7 +163,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
     def wait_step(name: str) -> Callable[..., None]:
         return lambda *args: fake.step(name, next(a.host.name for a in args if isinstance(a, FakeRemote)))
 
-    monkeypatch.setattr("fabfile.operations.hosts.commands.maintenance.Fleet", FakeFleet)
+    monkeypatch.setattr("fabfile.operations.hosts.commands.maintenance.Session", FakeSession)
     monkeypatch.setattr(rolling, "fetch_cluster_health", fetch_health)
     monkeypatch.setattr(rolling, "fetch_services_health", lambda _: fake.health().consul.services_health)
     monkeypatch.setattr(rolling, "capture_baseline", capture_baseline)
@@ -184,7 +174,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
     )
     monkeypatch.setattr(rolling, "save_rolling_state", save_state)
     monkeypatch.setattr(rolling.gates, "fetch_stable_quorum", lambda _: Quorum(frozenset({"m1", "m2", "m3"}), {}))
-    monkeypatch.setattr(rolling.lock, "cluster_lock", lambda remotes, *_: nullcontext(locks(remotes)))
+    monkeypatch.setattr(FakeSession, "cluster_lock", lambda _session, remotes, *_: nullcontext(locks(remotes)))
     monkeypatch.setattr(rolling, "wait_for_spare_capacity", lambda *_: None)
     monkeypatch.setattr(rolling, "wait_for_host_ready", wait_step("return"))
     monkeypatch.setattr(

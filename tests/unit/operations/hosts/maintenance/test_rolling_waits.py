@@ -24,11 +24,11 @@ def run_wait(wait: str, states: Iterable[str], monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(polling, "time", clock)
     monkeypatch.setattr(rolling, "fetch_blockers", lambda *_: (tuple(next(remaining).split()), ()))
     monkeypatch.setattr(rolling, "_not_ready_reason", lambda *_: next(remaining))
-    stub: Any = SimpleNamespace(host=SimpleNamespace(name="w1"))
+    stub: Any = SimpleNamespace(host=SimpleNamespace(name="w1"), report=print)
     if wait == "spare capacity":
-        rolling.wait_for_spare_capacity(stub, "", {}, print)
+        rolling.wait_for_spare_capacity(stub, "", {})
     else:
-        rolling.wait_for_host_ready(stub, stub, stub, print)
+        rolling.wait_for_host_ready(stub, stub, stub)
 
 
 def test_slow_host_that_makes_progress_does_not_time_out(wait: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,20 +6,22 @@ import gzip
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.common.version import PREVIOUS_RELEASE, VERSION
+from fabfile.common.version import PREVIOUS_VERSION, VERSION
 from fabfile.config.model.cluster import Host
-from fabfile.deploy.agent_versions import refuse_outdated, require_supported_cluster
+from fabfile.session.agent_versions import refuse_outdated
 from fabfile.session.artifacts import agents
 from fabfile.session.facts.paths import AGENT_ZIPAPP
 from fabfile.session.ssh.execute import CommandResult
 from tests.support.refusals import refused
+from tests.support.samples.cluster import make_cluster
+from tests.support.sessions import StubSession
 
-PREVIOUS = "{}.{}.0".format(*PREVIOUS_RELEASE)
+PREVIOUS = "{}.{}.0".format(*PREVIOUS_VERSION)
 MAJOR, MINOR = map(int, VERSION.split(".")[:2])
 NEXT = f"{MAJOR}.{MINOR + 1}.0"
 
@@ -37,14 +39,12 @@ def check(directory: Path, leaving: str = "", **versions: str) -> frozenset[str]
             host=Host(name, name, ()), run=Mock(return_value=CommandResult(result.returncode, result.stdout, ""))
         )
         facts[name] = Mock(files={AGENT_ZIPAPP: program})
-    fleet = MagicMock()
-    fleet.__getitem__.side_effect = remotes.get
-    fleet.cluster.hosts_with_role.return_value = [remote.host for name, remote in remotes.items() if name[0] == "m"]
-    return require_supported_cluster(fleet, facts, leaving=leaving)
+    cluster = make_cluster(**{name: "manager" if name[0] == "m" else "worker" for name in versions})
+    return StubSession(cluster, remotes).check_probed_versions(facts, leaving=leaving)
 
 
-def test_previous_release_is_one_minor_version_behind() -> None:
-    assert MINOR == 0 or (MAJOR, MINOR - 1) == PREVIOUS_RELEASE
+def test_previous_version_is_one_minor_version_behind() -> None:
+    assert MINOR == 0 or (MAJOR, MINOR - 1) == PREVIOUS_VERSION
 
 
 def test_older_cluster_is_refused(tmp_path: Path) -> None:
