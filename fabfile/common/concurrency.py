@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Hashable, Iterable
+from concurrent.futures import Future
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 from threading import Semaphore, Thread
@@ -62,6 +63,20 @@ def collect_within[T](names: Iterable[str], query: Callable[[str], T], timeout: 
     for thread in threads:
         thread.join(deadline - time.monotonic())
     return dict(results)
+
+
+def start_in_background[T](work: Callable[[], T]) -> Future[T]:
+    """Start `work` in a thread that the program does not wait for at its exit, unlike those of an executor."""
+    future = Future[T]()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:
+            future.set_exception(error)
+
+    Thread(target=run, daemon=True).start()
+    return future
 
 
 def get_interruptibly[T](queue: SimpleQueue[T]) -> T:

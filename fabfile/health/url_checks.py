@@ -11,18 +11,19 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import ip_address, ip_network
-from threading import Lock, Thread
+from threading import Lock
 from urllib.parse import urljoin, urlsplit
 
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
 
+from ..common.concurrency import start_in_background
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.tls import probe_context
 from ..config.model.cluster import Cluster
@@ -241,17 +242,7 @@ def is_still_unanswered(target: UrlTarget) -> bool:
 
 def _in_parallel[T](calls: Iterable[Callable[[], T]], timeout: float) -> list[T | None]:
     """Return each result, or None if it is late. The threads are daemons, because a lookup cannot be interrupted."""
-
-    def run(call: Callable[[], T], future: Future[T]) -> None:
-        try:
-            future.set_result(call())
-        except BaseException as error:
-            future.set_exception(error)
-
-    futures: list[Future[T]] = []
-    for call in calls:
-        futures.append(Future())
-        Thread(target=run, args=(call, futures[-1]), daemon=True).start()
+    futures = [start_in_background(call) for call in calls]
     wait(futures, timeout)
     return [future.result() if future.done() else None for future in futures]
 

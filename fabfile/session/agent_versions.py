@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
+from concurrent.futures import as_completed, wait
+from functools import partial
 
 from nexus_agents.protocol import calls
 
-from ..common.errors import HostError, RefusedError
+from ..common.concurrency import start_in_background
+from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..common.version import PREVIOUS_VERSION, VERSION
 from .artifacts.model import parse_version
@@ -23,10 +25,7 @@ from .ssh.remote import Remote
 type Versions = Mapping[str, tuple[int, int]]  # the major and minor version of the agents, by host name
 
 CURRENT_VERSION = parse_version(VERSION)[:2]
-
-
-class _RepliedError(Exception):
-    """Ends the wait for the remaining hosts."""
+_SLOW_HOST_TIMEOUT = 1.0  # seconds after another host's reply
 
 
 def fetch_versions(remotes: Iterable[Remote], path: str = AGENT_ZIPAPP) -> Versions:
@@ -34,18 +33,16 @@ def fetch_versions(remotes: Iterable[Remote], path: str = AGENT_ZIPAPP) -> Versi
     return _parse_versions(for_each_host(remotes, lambda remote: call(remote, calls.VERSION, None, zipapp=path))[0])
 
 
-def fetch_first_version(remotes: Iterable[Remote]) -> Versions:
-    """Return the version of only the host that replies first. A dead host would take until its connection times out."""
-    replies: dict[str, str] = {}
+def fetch_responsive_versions(remotes: Iterable[Remote], required: Collection[str] = ()) -> Versions:
+    """Like `fetch_versions`, but omit a host that is much slower than another one, unless its name is `required`.
 
-    def collect(remote: Remote, reply: str | HostError) -> None:
-        if isinstance(reply, str):
-            replies[remote.host.name] = reply
-            raise _RepliedError
-
-    with suppress(_RepliedError):
-        for_each_host(remotes, lambda remote: call(remote, calls.VERSION, None), collect)
-    return _parse_versions(replies)
+    A dead or hung host would otherwise delay the command that deals with it until its connection times out.
+    """
+    queries = {remote.host.name: start_in_background(partial(fetch_versions, [remote])) for remote in remotes}
+    next((query for query in as_completed(queries.values()) if query.result()), None)
+    wait(queries.values(), _SLOW_HOST_TIMEOUT)
+    finished = (query for name, query in queries.items() if name in required or query.done())
+    return {name: version for query in finished for name, version in query.result().items()}
 
 
 def _parse_versions(replies: Mapping[str, str]) -> Versions:

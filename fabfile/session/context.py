@@ -5,14 +5,21 @@ from __future__ import annotations
 import copy
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Self
 
+from ..common.concurrency import start_in_background
 from ..common.errors import NexusError
 from ..common.formatting import Reporter
 from ..config.model.cluster import Cluster, Host
-from .agent_versions import Versions, fetch_first_version, fetch_versions, newer_refusal, refuse_outdated_cluster, too_old
+from .agent_versions import (
+    Versions,
+    fetch_responsive_versions,
+    fetch_versions,
+    newer_refusal,
+    refuse_outdated_cluster,
+    too_old,
+)
 from .artifacts.agents import build_agents
 from .artifacts.binaries import cache_dir
 from .console.output import print_message, print_warnings
@@ -134,14 +141,14 @@ class Session(Fleet):
     def check_versions(self, hosts: Iterable[Remote] = ()) -> Versions:
         """Query the agents' version on the connected managers and on `hosts`, and return it. Unreachable hosts are ignored.
 
-        Only `hosts` are waited for, so that a dead manager does not delay every change.
+        Only `hosts` are waited for, so that a dead or hung manager does not delay every change.
 
         Raises:
             RefusedError: Any of them is newer than this toolkit.
         """
-        connected = (remote for remote in self.managers if not remote.is_disconnected)
-        remotes = {remote.host.name: remote for remote in (*connected, *hosts)}
-        versions = fetch_versions(remotes.values()) if remotes else fetch_first_version(self.managers)
+        required = {remote.host.name: remote for remote in hosts}
+        connected = {remote.host.name: remote for remote in self.managers if not remote.is_disconnected}
+        versions = fetch_responsive_versions((connected | required).values() or self.managers, required)
         if refusal := newer_refusal(versions):
             raise refusal
         return versions
@@ -149,14 +156,13 @@ class Session(Fleet):
     @contextmanager
     def checking_versions(self) -> Iterator[None]:
         """Run `check_versions` at the same time as the block, which must only read."""
-        with ThreadPoolExecutor(1) as pool:
-            check = pool.submit(self.check_versions)
-            try:
-                yield
-            except NexusError:
-                check.result()  # data that a newer version wrote may be the cause
-                raise
-            check.result()
+        check = start_in_background(self.check_versions)
+        try:
+            yield
+        except NexusError:
+            check.result()  # data that a newer version wrote may be the cause
+            raise
+        check.result()
 
     def check_probed_versions(
         self, facts: Mapping[str, Facts], *, leaving: str = "", read_only: bool = False

@@ -49,11 +49,15 @@ def test_only_connected_managers_and_given_hosts_are_queried(monkeypatch: pytest
     assert list(session.check_versions([session["w1"]])) == ["m2", "w1"]
 
 
-def test_dead_managers_do_not_delay_the_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_disconnected", [True, False], ids=["dead", "hung"])
+def test_other_managers_do_not_delay_the_refusal(monkeypatch: pytest.MonkeyPatch, is_disconnected: bool) -> None:
+    monkeypatch.setattr(Remote, "is_disconnected", is_disconnected)
+    monkeypatch.setattr(agent_versions, "_SLOW_HOST_TIMEOUT", 0)
     has_ended = Event()
 
-    def call(remote: Remote, *_: object) -> str:
-        assert remote.host.name == "m3" or has_ended.wait(30)
+    def call(remote: Remote, *_: object, **__: object) -> str:
+        if remote.host.name != "m3" and not has_ended.wait(30):
+            pytest.fail("the check has waited for this manager")
         return NEWER
 
     monkeypatch.setattr(agent_versions, "call", call)
@@ -70,6 +74,6 @@ def test_reading_session_queries_no_host(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_refusal_replaces_the_error_of_a_concurrent_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(agent_versions, "call", lambda *_: NEWER)
+    monkeypatch.setattr(agent_versions, "call", lambda *_, **__: NEWER)
     with refused(Refusal.AGENTS_TOO_NEW), Session(CLUSTER).checking_versions():
         raise HostError("cluster", "the specs are corrupt")
