@@ -232,7 +232,7 @@ def restore_volume(
     """
     views.check_junit_path(junit)
     cluster, name = load_volume(inventory_, name, env)
-    with open_context(cluster, f"chaos.restore-volume {name}", name, changes=True) as context:
+    with open_context(cluster, f"chaos.restore-volume {name}", name, changes=not dry_run) as context:
         plans = restore_drill.prepare(context, name, host=host, destination=from_)
         if dry_run and json:
             print_json(restore_drill.combined_json([plan.json() for plan in plans]))

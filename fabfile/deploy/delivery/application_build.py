@@ -115,5 +115,5 @@ def resolve_remaining_tags(
     if not (build.unresolved_tags and docker_installs):
         return build
     pinned, _ = pin_tags(session, build.services, facts, Published(), report, docker_installs)
-    final = with_registry_architectures(session, pinned, facts, Published(), docker_installs)
+    final = with_registry_architectures(session.reporting_to(report), pinned, facts, Published(), docker_installs)
     return replace(build, services=final, unresolved_tags=frozenset())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -143,3 +144,11 @@ def test_later_check_refuses_newer_agents(commands: str, cluster: Cluster, monke
     monkeypatch.setattr(context, "application_lock", lambda *_, **__: nullcontext())
     with Session(cluster) as session, refused(Refusal.AGENTS_TOO_NEW):
         CHECKED_LATER[commands](session)
+
+
+@pytest.mark.parametrize("option", ["--passphrase-file=passphrase", "--recovery-key"])
+def test_secrets_of_a_newer_cluster_can_be_exported(cluster: Cluster, option: str) -> None:
+    Path("passphrase").write_text("a passphrase that is long enough\n")
+    Vault(cluster.state).update(lambda secrets: replace(secrets, management="00000000-0000-4000-8000-000000000000"))
+    NexusProgram(COMMANDS).run(["inv", "secrets.export", "export", option])
+    assert Path("export").stat().st_size

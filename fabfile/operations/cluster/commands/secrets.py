@@ -117,7 +117,7 @@ def export(
         _export_recovery_key(cluster, path)
         return
     passphrase = read_passphrase(passphrase_file, twice=True)
-    with _audited_change(cluster, "export all secrets"):
+    with _audited_export(cluster, "export all secrets"):
         write_atomically(path, export_state(cluster.state, passphrase))
         record_export(cluster.state)
         push_history(cluster)
@@ -128,7 +128,7 @@ def _export_recovery_key(cluster: Cluster, path: Path) -> None:
     secrets = Vault(cluster.state).load()
     if not (secrets and secrets.management):  # a key that was never deployed may not become the cluster's
         raise RefusedError(Refusal.SECRETS_MISSING, "this cluster has no recovery key yet", "run inv deploy to create it")
-    with _audited_change(cluster, "export the recovery key"):
+    with _audited_export(cluster, "export the recovery key"):
         write_atomically(path, f"# The recovery key of the cluster {cluster.name}\n{secrets.snapshots}\n".encode())
         record_recovery_key(cluster.state)
         push_history(cluster)
@@ -182,6 +182,14 @@ def _open_for_change(cluster: Cluster) -> Session:
 def _audited_change(cluster: Cluster, description: str) -> Iterator[None]:
     """Record a change in the audit log, which is written over a session's connections."""
     with _open_for_change(cluster):
+        record_change_start(description)
+        yield
+
+
+@contextmanager
+def _audited_export(cluster: Cluster, description: str) -> Iterator[None]:
+    """Record an export in the audit log. It needs no version check, because the secrets must be savable from any cluster."""
+    with Session(cluster, cluster.hosts_with_role("manager")):
         record_change_start(description)
         yield
 
