@@ -7,7 +7,7 @@ from itertools import combinations, product
 import pytest
 
 from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
-from nexus_agents.orchestrator.election.standby import HEARTBEAT_INTERVAL
+from nexus_agents.orchestrator.election.waiting import HEARTBEAT_INTERVAL
 from nexus_agents.protocol.timing import LAN, PROFILES, TimingProfile
 
 from .lease_model import Rules, counterexample, lease_lapses, rules_for

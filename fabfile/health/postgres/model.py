@@ -21,7 +21,7 @@ class Role(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standby:
+class Replica:
     """A standby that is connected to the leader."""
 
     name: str = field(default="", metadata=_TEXT)  # as in services.yml: db-2
@@ -49,7 +49,7 @@ class MemberStatus:
     is_paused: bool = False
     timeline: int = 0
     position: int = 0
-    standbys: tuple[Standby, ...] = ()
+    standbys: tuple[Replica, ...] = ()
     note: str = field(default="", metadata=_TEXT)
 
 

@@ -14,7 +14,7 @@ from ...config.model.cluster import majority
 from ...config.model.postgres import RECIPE, UPDATE_COMMAND, find_databases, recipe_of
 from ..problems import Problem, ProblemKind
 from ..services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth
-from .model import Member, Standby, find_leader
+from .model import Member, Replica, find_leader
 
 
 class MemberState(Enum):
@@ -34,7 +34,7 @@ class MemberHealth(Member):
     service: ServiceHealth
     state: MemberState
     is_leader: bool
-    standby: Standby | None
+    standby: Replica | None
 
     @property
     def is_absent(self) -> bool:

@@ -26,9 +26,9 @@ from .delivery import NeedsPublisher
 from .election.lock import FencedLock, NotPrimaryError
 from .election.promotion import YIELD_TIMEOUT, PromotionRequest, PromotionTracker
 from .election.session import Session
-from .election.standby import HEARTBEAT_INTERVAL, Standby
 from .election.term_log import TERM_LOG_FILE, TermLog
 from .election.unlock import session_file
+from .election.waiting import HEARTBEAT_INTERVAL, WaitingOrchestrator
 from .mesh_probes import MeshProbes, host_responds
 from .primary import PrimaryLoop
 
@@ -65,7 +65,7 @@ class Orchestrator:
         self._session = Session(consul, host, timing)
         self._lock = FencedLock(consul, self._session, host, state / "epoch", TermLog(state / TERM_LOG_FILE), timing)
         self._view = ClusterView(consul)
-        self._standby = Standby(consul, self._session, self._view, host)
+        self._waiting = WaitingOrchestrator(consul, self._session, self._view, host)
         self._primary_loop = PrimaryLoop(consul, self._lock, self._view, MeshProbes(host_responds))
         self._mirror = CatalogMirror(consul, lambda: self._primary_loop.catalog if self._lock.held else None)
         self._needs = NeedsPublisher(
@@ -151,8 +151,8 @@ class Orchestrator:
         if not (self._view.is_lock_free() or holds_lock):
             self._lock_free_since = float("inf")
             self._log_status("standing by")
-            self._standby.confirm_readiness(self._pending_request())
-            if self._standby.evict_stalled_primary():
+            self._waiting.confirm_readiness(self._pending_request())
+            if self._waiting.evict_stalled_primary():
                 self._log_status("the primary holds the lock but has stopped writing: destroyed its session")
             return
         self._lock_free_since = min(self._lock_free_since, now())

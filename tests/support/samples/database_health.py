@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from fabfile.config.model.postgres import ENGINE, RECIPE, RECIPE_VARIABLE, VERSION_VARIABLE, Layout, apply_layout
-from fabfile.health.postgres.model import MemberStatus, Role, Standby
+from fabfile.health.postgres.model import MemberStatus, Replica, Role
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
 from nexus_agents.alerts.cluster_state import AlertInputs
@@ -26,7 +26,7 @@ LEADER = MemberStatus(
     role=Role.LEADER,
     is_ready=True,
     is_writable=True,
-    standbys=(Standby(name="db-2", is_synchronous=True), Standby(name="db-3", lag=2048)),
+    standbys=(Replica(name="db-2", is_synchronous=True), Replica(name="db-3", lag=2048)),
 )
 _READY = InstanceReport(state=InstanceState.RUNNING, revision="r1", passing=True)
 _FAILING_PROXY = replace(_READY, passing=False, check_output="GET /ready: 503", note="check output: GET /ready: 503")

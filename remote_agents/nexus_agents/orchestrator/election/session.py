@@ -23,7 +23,7 @@ from ...protocol.timing import LAN, TimingProfile
 RENEW_INTERVAL = 1.0  # between two renewals of the session
 RENEW_TIMEOUT = 1.0
 REGISTER_TIMEOUT = 5.0  # Consul responds after several writes to the catalog, and a retry repeats them
-WRITE_TIMEOUT = 1.0  # A; R is standby.HEARTBEAT_INTERVAL, and the timing profile has L and D
+WRITE_TIMEOUT = 1.0  # A; R is waiting.HEARTBEAT_INTERVAL, and the timing profile has L and D
 
 
 class Lease:

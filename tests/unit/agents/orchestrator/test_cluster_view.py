@@ -38,7 +38,7 @@ from nexus_agents.orchestrator.cluster_view import (
 from nexus_agents.orchestrator.election.lock import MAX_EVENTS, MAX_OPERATIONS, PRUNE_AFTER, FencedLock, NotPrimaryError
 from nexus_agents.orchestrator.election.promotion import PromotionRequest, PromotionTracker
 from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
-from nexus_agents.orchestrator.election.standby import Standby
+from nexus_agents.orchestrator.election.waiting import WaitingOrchestrator
 from nexus_agents.orchestrator.mesh_probes import MeshProbes
 from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, Worker, desired_services
 from nexus_agents.orchestrator.primary import PrimaryLoop
@@ -338,7 +338,7 @@ def test_corrupt_heartbeat_does_not_evict_the_primary(heartbeat: object) -> None
     """The primary overwrites it a second later."""
     view = make_view(lock=[{**entry(keys.PRIMARY_LOCK, {}), "Session": "s-1"}], heartbeat=[entry(keys.HEARTBEAT, heartbeat)])
     consul: Any = Mock(read=Mock(side_effect=AssertionError("the primary must not be suspected")))
-    assert not Standby(consul, FakeSession(), view, "m2").evict_stalled_primary()  # type: ignore[arg-type]
+    assert not WaitingOrchestrator(consul, FakeSession(), view, "m2").evict_stalled_primary()  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(

@@ -20,8 +20,8 @@ from nexus_agents.orchestrator.election import term_log
 from nexus_agents.orchestrator.election.lock import FencedLock, NotPrimaryError
 from nexus_agents.orchestrator.election.promotion import PromotionRequest, PromotionTracker
 from nexus_agents.orchestrator.election.session import Session
-from nexus_agents.orchestrator.election.standby import HEARTBEAT_INTERVAL
 from nexus_agents.orchestrator.election.term_log import TERM_LOG_FILE, TermLog
+from nexus_agents.orchestrator.election.waiting import HEARTBEAT_INTERVAL
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.leadership import Event, EventKind
 from nexus_agents.protocol.timing import LAN

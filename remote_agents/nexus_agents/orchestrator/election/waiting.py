@@ -61,7 +61,7 @@ class HeartbeatMonitor:
         self._suspected_at = None
 
 
-class Standby:
+class WaitingOrchestrator:
     """The duties of an orchestrator while another host holds the lock."""
 
     def __init__(self, consul: Consul, session: Session, view: ClusterView, host: str) -> None:

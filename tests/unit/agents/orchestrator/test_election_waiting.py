@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from nexus_agents.orchestrator.agent import RETRY_DELAY
 from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
-from nexus_agents.orchestrator.election.standby import CONFIRM_AFTER, HEARTBEAT_INTERVAL, SUSPECT_AFTER, HeartbeatMonitor
+from nexus_agents.orchestrator.election.waiting import CONFIRM_AFTER, HEARTBEAT_INTERVAL, SUSPECT_AFTER, HeartbeatMonitor
 from nexus_agents.protocol.timing import LAN, PROFILES
 
 
