@@ -182,7 +182,7 @@ def test_no_leader_alert_retries_only_the_failed_channel(
         clock.until(lambda: len(slack.requests) >= 2, alerter.tick)
         server.restart()
         # The "resolved" message goes into the outbox, where other hosts can retry it.
-        clock.until(lambda: [entry for entry in alerter._dispatcher._entries if "/m1-" in entry["Key"]], alerter.tick)
+        clock.until(lambda: [key for key in alerter._dispatcher._values if "/m1-" in key], alerter.tick)
         alerter._dispatcher.tick()
     assert [m["state"] for m in receiver.json()] == ["firing", "resolved"]
 

@@ -22,6 +22,7 @@ def test_failed_call_is_reported_before_the_agent_sleeps(monkeypatch: pytest.Mon
     monkeypatch.setattr(consul, "FAILURE_REPORT_DELAY", 0)
     monkeypatch.setattr(agent, "ping_watchdog", reported.append)
     monkeypatch.setattr(agent, "sleep", stop)
+    monkeypatch.setattr(agent, "version", lambda: "test")  # only the zipapp has the file
     monkeypatch.setattr(LocalServer, "serve_forever", LocalServer.server_close)
     with tempfile.TemporaryDirectory() as directory, pytest.raises(SystemExit):  # tmp_path can be too long for a socket
         agent.main({"host": "w1", "consul": f"{directory}/missing", "socket": f"{directory}/metrics"}, "token")
