@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from fabfile.chaos.runner.load import LoadGenerator
+from fabfile.config.model.postgres import RECIPE
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.catalogs import EXTENSIONS, SCHEMA, describe, run_sql
 from tests.e2e.support.postgres import CLIENT, DB, SECONDS, Postgres, Writer
@@ -26,6 +27,7 @@ WEB = {
 }
 EXTENDED = {**DB, "postgres": {"version": 17, "extensions": EXTENSIONS}}
 MIGRATION = ["sh", "-c", "psql $$DATABASE_URL -c 'SELECT pg_sleep(45)'"]  # fails if the leader changes meanwhile
+PREVIOUS_RECIPE = 4
 STARTED = "SELECT pg_postmaster_start_time()"
 
 
@@ -62,7 +64,8 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
     )
     assert writer.missing() == set()
     assert database.sql("SELECT count(*) FROM orders") == str(len(orders.samples))
-    assert database.sql(f"CREATE DATABASE queue; {STARTED}") != started
+    has_restarted = database.sql(f"CREATE DATABASE queue; {STARTED}") != started
+    assert has_restarted == (RECIPE > PREVIOUS_RECIPE)
 
     wait_for_open_range(database, "db-data")
     database.sql("INSERT INTO orders DEFAULT VALUES")  # in no dump and no base backup
