@@ -6,10 +6,13 @@ import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import Options
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.concurrency import run_concurrently
 from ..common.errors import HostError
+from ..session.ssh.host_call import stream_call
 from ..session.ssh.remote import Remote
 
 KILL_MESSAGE = "still running {} s after the stop signal; sending SIGKILL"  # from stop-instance.sh
@@ -35,9 +38,9 @@ def forced_stop_warnings(
         worker, spec = job
         message = KILL_MESSAGE.format(math.ceil(spec.stop_timeout))
         matches = [f"NEXUS_SERVICE={spec.name}", f"NEXUS_REVISION={spec.revision}", f"MESSAGE={message}"]
-        argv = ["journalctl", "--quiet", "--output=cat", f"--since=-{math.ceil(seconds)}s", *matches]
+        options = Options(["--quiet", "--output=cat", f"--since=-{math.ceil(seconds)}s", *matches])
         with suppress(HostError):  # a missing warning must not fail the deploy
-            if worker.run(argv, timeout=_TIMEOUT).stdout:
+            if stream_call(worker, calls.READ_JOURNAL, options, timeout=_TIMEOUT).stdout:
                 remedy = "set stop_signal to a signal that it handles" if spec.image and not spec.engine else "check its log"
                 warnings.append(
                     f"{spec.name} on {worker.host.name} did not stop within {spec.stop_timeout:g} s and was killed, "

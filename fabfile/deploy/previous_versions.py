@@ -8,19 +8,13 @@ from dataclasses import dataclass, replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.rollouts import RolloutState, code_of
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import version_digest, without_rollback_marker
 from nexus_agents.protocol.view import KvView
 
 from ..common.errors import InputError, NexusError, RefusedError, parsing_host_data
 from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState, application_in
-from ..config.model.versions import (
-    build_rollback_spec,
-    changed_version_keys,
-    find_rollback_blocker,
-    is_rolled_back,
-    version_digest,
-    without_rollback_marker,
-)
+from ..config.model.versions import build_rollback_spec, changed_version_keys, find_rollback_blocker, is_rolled_back
 from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
 from ..health.services_parser import KV_PREFIXES

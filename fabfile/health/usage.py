@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import calls, naming
 from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.monitoring import STATS_FILE, InstanceStats, WorkerStats
+from nexus_agents.protocol.monitoring import InstanceStats, WorkerStats
 
 from ..common.concurrency import collect_within
 from ..common.formatting import format_bytes
 from ..session.context import Session
-from ..session.facts.paths import STATS_DIRECTORY
+from ..session.ssh.host_call import stream_call
 from .postgres.status import listed_services
 from .services import ServicesHealth
 
@@ -36,8 +36,7 @@ def fetch_usage(session: Session, health: ServicesHealth) -> dict[str, Usage]:
     """Return the usage of each listed service. Workers that do not respond in time are omitted."""
 
     def read(host: str) -> WorkerStats | None:
-        argv = ["find", f"{STATS_DIRECTORY}/worker/{STATS_FILE}", "-mmin", "-2", "-exec", "cat", "{}", "+"]
-        return try_decode(WorkerStats, session[host].run(argv, timeout=_TIMEOUT).stdout)
+        return try_decode(WorkerStats, stream_call(session[host], calls.WORKER_STATS, None).stdout)
 
     live = {instance.host for service in health.services for instance in service.instances if not instance.host_down}
     stats = collect_within(live & {host.name for host in session.cluster.hosts}, read, _TIMEOUT)

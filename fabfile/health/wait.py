@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import calls, naming
+from nexus_agents.protocol.call_messages import Instance
 from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import RolloutState
@@ -14,9 +15,9 @@ from nexus_agents.protocol.timing import format_duration
 
 from ..common.errors import HostError
 from ..common.formatting import join_truncated
-from ..common.scripts import load_shell_script
 from ..config.model.cluster import majority
 from ..session.context import Session
+from ..session.ssh.host_call import stream_call
 from .postgres.status import DatabaseHealth, replicated_databases
 from .queries import fetch_services_health
 from .services import InstanceHealth, ServiceHealth, ServicesHealth
@@ -329,7 +330,7 @@ def _is_stuck(service: ServiceHealth) -> bool:
 def restart_instance(session: Session, name: str, instance: InstanceHealth, seconds: float) -> None:
     """Restart one instance and wait for it to pass its checks. Raises HostError if that takes more than `seconds`."""
     host, instance_name = instance.host, naming.instance_name(name, instance.slot)
-    result = session[host].run_script(load_shell_script("restart"), "", instance_name, timeout=600)
+    result = stream_call(session[host], calls.RESTART_INSTANCE, Instance(instance_name))
     if result.code != 0:
         raise HostError(host, f"{instance_name} failed to restart: {result.stderr.strip()}", f"inv service.logs {name}")
     deadline = time.monotonic() + seconds

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import ImagePull
 from nexus_agents.protocol.images import docker_auth_key, image_registry
 
-from ..common.scripts import load_shell_script
 from .ssh.execute import CommandResult
+from .ssh.host_call import stream_call
 from .ssh.remote import Remote
-
-_PULL_TIMEOUT = 1800.0  # seconds without output from an image pull
 
 
 def pull_missing_image(remote: Remote, image: str) -> CommandResult:
@@ -16,5 +16,4 @@ def pull_missing_image(remote: Remote, image: str) -> CommandResult:
 
     The caller must check the exit code of the result.
     """
-    argv = ["sh", "-s", "--", "", "pull", image, docker_auth_key(image_registry(image))]
-    return remote.run(argv, [load_shell_script("images").encode()], timeout=_PULL_TIMEOUT, repeat=True)
+    return stream_call(remote, calls.PULL_IMAGE, ImagePull(image, docker_auth_key(image_registry(image))))

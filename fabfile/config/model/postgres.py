@@ -31,12 +31,6 @@ UPDATE_COMMAND = "inv service.deploy --update-databases"
 MIN_MEMBER_MEMORY_MB = 256  # an idle member uses about 175
 MEMBER_OVERHEAD = 192 << 20  # bytes besides the data: etcd allocates two logs of 64 MB, and PostgreSQL needs its own
 
-# Prints a member's status as JSON. Starting Python for this can take longer than the query's timeout on a busy host.
-MEMBER_STATUS = (
-    "bash",
-    "-ec",
-    rf"exec <>/dev/tcp/127.0.0.1/{STATUS_PORT}; printf 'GET /status HTTP/1.0\r\n\r\n' >&0; timeout 8 grep '^{{'",
-)
 MEMBER_ENTRYPOINT = (*SERVER, "member")
 PROXY_ENTRYPOINT = ("haproxy", "-db", "-f", f"{PROGRAMS}/haproxy.cfg")
 

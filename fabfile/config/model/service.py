@@ -31,6 +31,7 @@ from nexus_agents.protocol.spec import (
     writes_data,
 )
 from nexus_agents.protocol.versions import ServiceVersions
+from nexus_agents.protocol.volumes import VOLUMES_DIRECTORY as VOLUMES_DIRECTORY
 
 from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
@@ -38,7 +39,6 @@ from .image import ImageBuild
 from .postgres import PostgresSettings
 from .routes import MaintenancePage, ServiceRoute
 
-VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
 OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")
 
 # Keys of services.yml that have no field of their own -> the field that they are part of

@@ -11,6 +11,7 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
+from nexus_agents.protocol.versions import without_rollback_marker
 
 from .application import application_in
 from .ports import describe_opened_ports
@@ -18,7 +19,7 @@ from .postgres import INTERNAL_VARIABLES, PARAMETER_PREFIX
 from .resolved import ResolvedServices
 from .routes import ServiceRoute, restrictions
 from .service import Published, Service, desired_services
-from .versions import YAML_KEYS, differs_only_in_digest, flatten_options, is_rolled_back, without_rollback_marker
+from .versions import YAML_KEYS, differs_only_in_digest, flatten_options, is_rolled_back
 
 Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field is reported without code here
 # These have no key in services.yml.

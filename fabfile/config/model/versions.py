@@ -15,9 +15,8 @@ from nexus_agents.protocol.spec import (
     NetworkMode,
     RolledBackVersion,
     ServiceSpec,
-    content_hash,
 )
-from nexus_agents.protocol.versions import UNVERSIONED_FIELDS, with_current_settings
+from nexus_agents.protocol.versions import UNVERSIONED_FIELDS, as_rolled_back, version_digest, with_current_settings
 
 # JSON key of a spec -> its key in services.yml, where that differs
 YAML_KEYS = {
@@ -42,11 +41,6 @@ def is_rolled_back(spec: ServiceSpec) -> bool:
     return spec.rolled_back_from not in (None, NO_REJECTED_VERSION)
 
 
-def version_digest(spec: ServiceSpec) -> str:
-    """Return a digest that identifies the version. It does not depend on the values of secrets."""
-    return content_hash({key: value for key, value in to_data(spec).items() if key not in UNVERSIONED_FIELDS})
-
-
 def build_rollback_spec(current: ServiceSpec, before: ServiceSpec) -> ServiceSpec:
     """Return the spec that replaces the current version with the previous one. Repeating this changes nothing."""
     marker = current.rolled_back_from if current.rolled_back_from and is_rolled_back(current) else as_rolled_back(current)
@@ -69,16 +63,6 @@ def has_moved_tag(spec: ServiceSpec, other: ServiceSpec | RolledBackVersion) -> 
 def is_same_tag(image: str | None, other: str | None) -> bool:
     """Return whether two pinned images have the same tag. A built image's tag is its digest, so that tag never moves."""
     return bool(image and other and image.partition("@")[0] == other.partition("@")[0])
-
-
-def as_rolled_back(spec: ServiceSpec) -> RolledBackVersion:
-    """Return the record that identifies a rejected version."""
-    return RolledBackVersion(version=version_digest(spec), image=spec.image, image_ids=spec.image_ids)
-
-
-def without_rollback_marker(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec in the form that is stored as the previous version."""
-    return replace(spec, rolled_back_from=None)
 
 
 def find_rollback_blocker(current: ServiceSpec, before: ServiceSpec) -> str:

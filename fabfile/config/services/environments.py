@@ -21,6 +21,7 @@ from typing import Any
 
 from voluptuous import Schema
 
+from nexus_agents.protocol.root_access import find_root_access
 from nexus_agents.protocol.shared_paths import path_contains
 
 from ...common.errors import InputError, KeyPath, ValidationError
@@ -37,7 +38,6 @@ from .keys.network import SHARED_NETWORK_PREFIX
 from .keys.routes import MAIN_ROUTE_KEYS, declared_routes, is_opening, route_domains
 from .keys.source import is_static_site
 from .keys.table import SERVICE_KEYS
-from .root_access import find_root_access
 from .suggestions import suggest_service_key
 
 _STOPPING_BACKUP_INTERVAL = 86400.0  # seconds

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from ipaddress import ip_address
 
 from nexus_agents.protocol.applications import short_name
+from nexus_agents.protocol.root_access import find_root_access
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import KeyPath
@@ -22,7 +23,6 @@ from .keys.process import find_hidden_home_path, find_shell_only_argument
 from .network_warnings import find_network_warnings
 from .private_names import find_open_private_names
 from .redis import find_redis_warnings
-from .root_access import find_root_access
 
 _BIND_OPTION = re.compile(r"(?:^| )(?:-b|--bind|--listen)[ =](\S+)")
 _LOCAL_ADDRESS = re.compile(r"unix:|(tcp://)?(127\.[\d.]+|localhost|\[?::1\]?)(:|$)")

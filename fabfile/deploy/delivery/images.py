@@ -16,7 +16,7 @@ from queue import SimpleQueue
 from threading import Event, Lock, Thread
 
 from nexus_agents.protocol import calls
-from nexus_agents.protocol.call_messages import AssetsSource
+from nexus_agents.protocol.call_messages import AssetsSource, ImageLoad, ImageName, ImageNames
 from nexus_agents.protocol.image_archive import ImageArchive, Layer, parse_layer_lists, shared_layers
 from nexus_agents.protocol.image_content import content_digest
 from nexus_agents.protocol.peers import GRANT_SECONDS, Share
@@ -38,15 +38,13 @@ from ...session.images import pull_missing_image
 from ...session.ssh.errors import checked, command_error
 from ...session.ssh.execute import CommandLimits, CommandResult
 from ...session.ssh.fleet import MAX_PARALLEL_UPLOADS, for_each_host
-from ...session.ssh.host_call import stream_call
+from ...session.ssh.host_call import call_for_lines, stream_call
 from ...session.ssh.remote import Remote
 from .base_images import PULL_SUFFIX
 from .model import ImageAssets, assets_to_extract, image_repository
 from .progress import ProgressListener, run_with_progress, with_upload_progress
 
 LOADING = "loading the image into Docker"
-_DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
-_LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
 _BUILD_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)
 _RETAINED_LINES = 1000  # of a build's output, to find the step that failed
 _MAX_STEP_LENGTH = 60
@@ -58,7 +56,7 @@ def find_missing_images(
     """Return the images in `required` that each host lacks. A host that cannot be queried is assumed to lack all."""
     names = {host: tuple(dict.fromkeys(images)) for host, images in required.items()}
     remotes = [session[host] for host in names if facts[host].docker == "ready"]
-    outputs, _ = for_each_host(remotes, lambda r: _run_images_script(r, "missing", *names[r.host.name]))
+    outputs, _ = for_each_host(remotes, lambda r: call_for_lines(r, calls.MISSING_IMAGES, ImageNames(names[r.host.name])))
     missing = {
         host: frozenset(line.removeprefix("missing ") for line in lines if line.startswith("missing "))
         for host, lines in outputs.items()
@@ -68,8 +66,7 @@ def find_missing_images(
 
 def read_content_digest(remote: Remote, name: str) -> str:
     """Return the digest against which other hosts verify this host's image. Raises HostError."""
-    result = remote.run(["docker", "image", "inspect", "--", name], timeout=_DOCKER_TIMEOUT, repeat=True)
-    checked(remote.host, result)
+    result = checked(remote.host, stream_call(remote, calls.INSPECT_IMAGE, ImageName(name)))
     with parsing_host_data(remote.host.name, f"the image {name}"):
         return content_digest(json.loads(result.stdout)[0])
 
@@ -197,7 +194,7 @@ def shared_image(remote: Remote, request: Share, archive: Iterable[bytes] = ()) 
 def _find_existing_layers(remote: Remote, image: LocalImage) -> Sequence[Layer]:
     """Return the first layers of the image as the host has them. Raises HostError."""
     with parsing_host_data(remote.host.name, "its list of images"):
-        return shared_layers(image.layers, parse_layer_lists(_run_images_script(remote, "layers")))
+        return shared_layers(image.layers, parse_layer_lists(call_for_lines(remote, calls.LIST_LAYERS, None)))
 
 
 def _load_image(
@@ -205,10 +202,9 @@ def _load_image(
 ) -> CommandResult:
     reused = f", reusing {len(existing)} of {len(archive.image.layers)} layers" if existing else ""
     progress.step(remote.host.name, f"uploading {format_bytes(archive.upload_size(existing))}{reused}")
-    arguments = ["", "load", archive.image.name, archive.manifest(existing).decode()]
-    argv = ["sh", "-c", load_shell_script("images"), "images", *arguments]
+    request = ImageLoad(archive.image.name, archive.manifest(existing).decode())
     stream = _RestartableStream(archive, existing, partial(progress.step, remote.host.name))
-    return remote.run(argv, stream, limit=_LOAD_LIMIT, repeat=True)
+    return stream_call(remote, calls.LOAD_IMAGE, request, data=stream)
 
 
 def _is_disk_full(result: CommandResult) -> bool:
@@ -238,15 +234,9 @@ class _RestartableStream:
         self.report(LOADING)
 
 
-def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:
-    """Run images.sh and return its output lines. Raises HostError."""
-    result = remote.run_script(load_shell_script("images"), "", verb, *args, timeout=_DOCKER_TIMEOUT, repeat=True)
-    return result.stdout.decode("utf-8", "replace").splitlines()
-
-
 def retry_pulls(session: Session, hosts: Iterable[str]) -> None:
     """Make the hosts repeat their failed pulls now. A host that does not respond repeats them after its back-off."""
-    for_each_host([session[host] for host in hosts], lambda remote: _run_images_script(remote, "retry"))
+    for_each_host([session[host] for host in hosts], lambda remote: stream_call(remote, calls.RETRY_PULLS, None))
 
 
 def extract_assets(

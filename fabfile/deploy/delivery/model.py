@@ -17,6 +17,7 @@ from nexus_agents.protocol.image_content import content_digest, runtime_config
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import version_digest
 
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
@@ -25,7 +26,7 @@ from ...config.model.cluster import Host
 from ...config.model.image import LocalImage, docker_arch, host_arch
 from ...config.model.resolved import ResolvedService, ResolvedServices
 from ...config.model.service import Published, Service, Services
-from ...config.model.versions import differs_only_in_digest, version_digest
+from ...config.model.versions import differs_only_in_digest
 from ...session.facts.model import Facts
 
 _SOURCE_DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}

@@ -8,27 +8,25 @@ registry have no owner: they are removed once no application needs them, and can
 from __future__ import annotations
 
 import os
-import shlex
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import Retained
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...common.scripts import load_shell_script
 from ...config.model.service import Published
 from ...session.artifacts.binaries import cache_dir
 from ...session.artifacts.source_store import SourceStore
 from ...session.context import Session
 from ...session.facts.model import Facts
-from ...session.ssh.errors import checked
 from ...session.ssh.fleet import for_each_host
+from ...session.ssh.host_call import call_for_lines
 from ...session.ssh.remote import Remote
 from .model import has_unneeded_sources, sources_of, stored_checksums
 from .plan import DeliveryPlan
 from .progress import ProgressListener
 from .sources import pin_name, prepare_next_upload
 from .variants import images_of
-
-_PRUNE_TIMEOUT = 600.0  # seconds to remove one large version from a slow disk
 
 
 def has_leftovers(facts: Mapping[str, Facts], app: str, published: Published | None) -> bool:
@@ -58,13 +56,13 @@ def prune_unused(
     images = {image for spec in needed for image in images_of(spec)}
 
     def prune(remote: Remote) -> None:
-        name, scripts = remote.host.name, {}
+        name, removed = remote.host.name, []
         received = delivered.new_sources(name)
         if received or has_unneeded_sources(facts[name].source_archives, needed, app, include_static=True):
-            scripts["prune-sources"] = [app, *retained]
+            removed += call_for_lines(remote, calls.PRUNE_SOURCES, Retained(app, retained))
         if facts[name].docker == "ready" and remote.host.has_role("worker"):
-            scripts["images"] = ["prune", app, *sorted(images)]
-        for line in _run_scripts(remote, scripts) if scripts else ():
+            removed += call_for_lines(remote, calls.PRUNE_IMAGES, Retained(app, sorted(images)))
+        for line in removed:
             progress.step(name, f"{line}: no longer needed")
         for source in received:
             prepare_next_upload(remote, store, source)
@@ -72,13 +70,6 @@ def prune_unused(
     for error in for_each_host([remote for remote in session if remote.host.name in facts], prune)[1]:
         progress.notice(error.host, f"old versions were not removed: {error.first_line}")
     _prune_cache(store, pin_name(session.cluster, app), [spec for spec in needed if spec.app == app], progress)
-
-
-def _run_scripts(remote: Remote, scripts: Mapping[str, Sequence[str]]) -> list[str]:
-    """Run shell scripts with their arguments as one command, and return the output lines. Raises HostError."""
-    commands = (shlex.join(["sh", "-c", load_shell_script(name), name, "", *args]) for name, args in scripts.items())
-    result = checked(remote.host, remote.run(["sh", "-c", " && ".join(commands)], timeout=_PRUNE_TIMEOUT))
-    return result.stdout.decode("utf-8", "replace").splitlines()
 
 
 def _prune_cache(store: SourceStore, pin: str, needed: Collection[ServiceSpec], progress: ProgressListener) -> None:

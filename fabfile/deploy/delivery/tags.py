@@ -11,21 +11,23 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from nexus_agents.protocol.call_messages import Lookup
+from nexus_agents.protocol import calls
+from nexus_agents.protocol.call_messages import ImageName, Lookup
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
-from nexus_agents.protocol.versions import ServiceVersions
+from nexus_agents.protocol.versions import ServiceVersions, as_rolled_back, without_rollback_marker
 
 from ...common.errors import NexusError, parsing_host_data
 from ...common.formatting import Reporter, join_truncated
 from ...config.inventory.registries import has_local_image
 from ...config.model.service import Published, Service, Services, is_skipped_by_pull
-from ...config.model.versions import as_rolled_back, differs_only_in_digest, is_same_tag, without_rollback_marker
+from ...config.model.versions import differs_only_in_digest, is_same_tag
 from ...session.artifacts.docker import is_from_registry
 from ...session.console.verbosity import is_verbose
 from ...session.context import Session
 from ...session.facts.model import Facts
 from ...session.ssh.fleet import for_each_host
+from ...session.ssh.host_call import stream_call
 from ...session.ssh.remote import Remote
 from . import model, registry_images
 from .registry_images import DIGEST
@@ -248,7 +250,7 @@ class _Resolver:
 
 def _inspect(remote: Remote, tag: str) -> _StoredImage | None:
     """Raises HostError if the worker lacks the image."""
-    result = remote.run(["docker", "image", "inspect", tag], repeat=True)
+    result = stream_call(remote, calls.INSPECT_IMAGE, ImageName(tag))
     with parsing_host_data(remote.host.name, f"the image {tag}"):
         [image] = json.loads(result.stdout)
         origin = {"Id": image["Id"], "RepoDigests": [*map(str, image.get("RepoDigests") or ())]}

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import calls, naming
+from nexus_agents.protocol.call_messages import Container
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.concurrency import collect_within
-from ...config.model.postgres import MEMBER_STATUS
 from ...session.context import Session
 from ...session.ssh.errors import checked
 from ...session.ssh.execute import CommandLimits
+from ...session.ssh.host_call import stream_call
 from .model import Member, MemberStatus
 
 STATUS_TIMEOUT = 8.0  # seconds, including the SSH login
@@ -29,7 +30,9 @@ def query_members(
     members = {member.name: member for member in map(Member, specs) if member.host and member.host not in skip}
 
     def query(name: str) -> MemberStatus | None:
-        status = try_decode(MemberStatus, run_in_member(session, members[name], MEMBER_STATUS, timeout=timeout))
+        remote, request = session[members[name].host], Container(naming.instance_id(name))
+        result = checked(remote.host, stream_call(remote, calls.QUERY_MEMBER, request, timeout=timeout))
+        status = try_decode(MemberStatus, result.stdout)
         return status if status and status.generation == members[name].spec.generation else None
 
     statuses = collect_within(members, query, timeout)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 
+from nexus_agents.protocol.naming import service_units
+
 from ...common.errors import InputError
 from ...health.postgres.status import replicated_databases
 from ...health.services import ServicesHealth
 from ...session.context import Session
-from ...session.ssh.journal import JournalQuery, read_journals, service_units
+from ...session.ssh.journal import JournalQuery, read_journals
 from ...session.ssh.remote import Remote
 from ..monitoring.logs import LogFormat
 

@@ -33,7 +33,6 @@ from ...session.ssh.journal import (
     follow_journals_in_order,
     parse_time_option,
     read_journals,
-    service_units,
 )
 from ...session.ssh.queries import find_unit
 
@@ -168,7 +167,9 @@ def _show_logs(
     sources = (*services, *fetch_member_names(cluster, services))
     if prefers_application and not (services or units) and (env or not cluster.has_hosts_file):
         sources = _own_services(fetch_service_scope(cluster, env))
-    query = replace(query, units=[*(unit for name in sources for unit in service_units(name)), *units] or _CLUSTER_UNITS)
+    query = replace(
+        query, units=[*(unit for name in sources for unit in naming.service_units(name)), *units] or _CLUSTER_UNITS
+    )
     view = LogView(
         max(len(host.name) for host in selected), as_json, follow, fetch_service_scope(cluster).owners if as_json else {}
     )
@@ -233,7 +234,7 @@ def _follow_logs(session: Session, query: JournalQuery, result: JournalResult, s
 def _require_known_services(session: Session, names: list[str], scope: NameScope) -> None:
     """Raise InputError for a name that is not deployed and has never logged. A removed service keeps its logs."""
     for name in (name for name in names if name not in scope.owners):
-        past = read_journals(session, JournalQuery(service_units(name), 1))
+        past = read_journals(session, JournalQuery(naming.service_units(name), 1))
         if not (past.lines or past.errors):
             # The scope is also empty if no manager responds.
             problem = f"{name}: service not found" if scope.owners else f"{name}: no logs of such a service were found"

@@ -16,13 +16,14 @@ from dataclasses import dataclass, replace
 from itertools import pairwise, product
 from pathlib import Path
 
+from nexus_agents.protocol.root_access import find_root_access
+
 from ...common.errors import InputError, InvalidFile, KeyPath, ValidationError
 from ...common.formatting import quote_value
 from ...config.model.service import Services
 from ...config.services import parser
 from ...config.services.keys.certificates import PRIVATE_SUFFIXES
 from ...config.services.private_names import looks_private
-from ...config.services.root_access import find_root_access
 from ...config.yaml.document import YamlDocument, parse_yaml
 from ...config.yaml.file_reader import PathRefusedError
 from ...config.yaml.variables import VariableResolver

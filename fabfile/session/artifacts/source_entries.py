@@ -11,7 +11,6 @@ in a billion.
 
 from __future__ import annotations
 
-import itertools
 import posixpath
 import re
 from collections.abc import Iterable, Sequence
@@ -75,14 +74,6 @@ def _pattern_error(pattern: str) -> str:
     return "put the comment on a line of its own" if re.search(r"\s#\s", pattern) else ""
 
 
-def check_link(entry: Entry) -> str:
-    """Return an error message if a link points outside the source, or else an empty string."""
-    parent = posixpath.dirname(entry.path)
-    target = posixpath.normpath(posixpath.join(parent, entry.target))
-    escapes = entry.target.startswith("/") or target == ".." or target.startswith("../")
-    return f"{entry.path} is a link to {entry.target}, which is outside the source" if escapes else ""
-
-
 def check_mount_point(entries: Iterable[Entry], path: str) -> str:
     """Return an error message if `path` cannot be a mount point in a container's source, or else an empty string."""
     if any(entry.path == path or (entry.kind == LINK and f"{path}/".startswith(f"{entry.path}/")) for entry in entries):
@@ -111,18 +102,6 @@ def is_hidden(path: str) -> bool:
 def mtime_from_digest(sha256: str) -> int:
     """Derive a Unix time from a file's hexadecimal SHA-256."""
     return _MTIME_BASE + int(sha256, 16) % _MTIME_RANGE
-
-
-def check_static_link(entry: Entry) -> str:
-    """Like `check_link`, but stricter, because Caddy is not confined to the directory as a service is to its source.
-
-    If `a` is itself a link, `a/..` can resolve anywhere. So `..` is allowed only at the start of a target.
-    """
-    if problem := check_link(entry):
-        return problem
-    parts = [part for part in entry.target.split("/") if part not in ("", ".")]
-    climbs = ".." in itertools.dropwhile(lambda part: part == "..", parts)
-    return f"{entry.path} is a link to {entry.target}, which has .. after a directory name" if climbs else ""
 
 
 def check_static_directory(directory: str, services_file: str) -> str:

@@ -28,6 +28,8 @@ from nexus_agents.protocol.source_manifest import (
     FILE,
     LINK,
     Entry,
+    check_link,
+    check_static_link,
     encode_manifest,
     parse_record,
     split_records,
@@ -38,15 +40,7 @@ from ...common.text import decode_text
 from ...config.yaml import variables
 from .file_index import FileIndex, Finding, signature_of
 from .project_paths import ProjectPaths, scan_chunks
-from .source_entries import (
-    IGNORE_FILE,
-    IgnoreRules,
-    check_link,
-    check_static_link,
-    is_hidden,
-    mtime_from_digest,
-    parse_ignore_file,
-)
+from .source_entries import IGNORE_FILE, IgnoreRules, is_hidden, mtime_from_digest, parse_ignore_file
 from .source_store import CHUNK_SIZE, SourceStore
 
 _TAR_FILE = "."  # the index key of a tar file itself; its checksum is that of the manifest

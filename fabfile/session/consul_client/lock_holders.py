@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from nexus_agents.protocol import calls
 from nexus_agents.protocol.locks import LockHolder
 
 from ...common.errors import HostError, parsing_host_data
@@ -24,6 +25,7 @@ from ...common.scripts import load_shell_script
 from ..facts.model import Facts, LockFact
 from ..facts.probe import parse_lock
 from ..ssh.fleet import for_each_host
+from ..ssh.host_call import call_for_lines
 from ..ssh.remote import Remote, unguarded
 
 POLL_INTERVAL = 0.5  # seconds between two looks at a busy lock
@@ -57,7 +59,16 @@ def run_lock_script(remote: Remote, *args: str) -> LockReply:
     """Run a verb of lock.sh on the host. Raises HostError."""
     with unguarded():
         result = remote.run_script(load_shell_script("lock"), "", *args, timeout=_SCRIPT_TIMEOUT, repeat=True)
-    lines = [line.partition(" ") for line in result.stdout.decode("utf-8", "replace").splitlines()]
+    return _parse_reply(remote, result.stdout.decode("utf-8", "replace").splitlines())
+
+
+def _show_lock(remote: Remote) -> LockReply:
+    with unguarded():
+        return _parse_reply(remote, call_for_lines(remote, calls.SHOW_LOCK, None))
+
+
+def _parse_reply(remote: Remote, output: Sequence[str]) -> LockReply:
+    lines = [line.partition(" ") for line in output]
     fields = {key: value for key, _, value in (rest.partition(" ") for word, _, rest in lines if word == "held")}
     with parsing_host_data(remote.host.name, "the lock file", "on the host: cat /run/nexus/lock"):
         held = parse_lock(fields) if fields else None
@@ -83,7 +94,7 @@ def fetch_blocking_lock(remotes: Sequence[Remote]) -> LockFact | None:
             raise _MajorityRepliedError
 
     with suppress(_MajorityRepliedError):
-        if errors := for_each_host(remotes, lambda remote: run_lock_script(remote, "show"), collect)[1]:
+        if errors := for_each_host(remotes, _show_lock, collect)[1]:
             raise errors[0]
     return next((reply.held for reply in replies if reply.held and is_other_process(reply.held.origin)), None)
 

@@ -7,14 +7,14 @@ from itertools import chain
 from types import NoneType
 from typing import Any, NamedTuple, cast
 
-from nexus_agents.protocol.call_rows import Call, Stream
+from nexus_agents.protocol.call_rows import Call, Shell, Stream
 from nexus_agents.protocol.codec import decode, encode, try_decode
 
 from ...common.errors import HostError, parsing_host_data
-from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
+from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script, load_shell_script
 from ...config.model.cluster import Host
 from ..facts.paths import AGENT_ZIPAPP
-from .errors import command_error
+from .errors import checked, command_error
 from .execute import CommandLimits, CommandResult
 from .remote import Remote
 
@@ -109,9 +109,16 @@ def stream_call[Request](
         HostError: The host is unreachable, or the call exceeded a limit.
     """
     argv, start = encode_call(row, request, zipapp)
-    stdin = [*start, *data] if row.repeat else chain(start, data)  # a second attempt reads it again
+    stdin = chain(start, data) if start else data
+    if row.repeat and iter(stdin) is stdin:  # a second attempt reads it again
+        stdin = list(stdin)
     limit = call_limits(row, timeout)
     return remote.run([*wrapper, *argv], stdin, on_line=on_line, on_chunk=on_chunk, repeat=row.repeat, limit=limit)
+
+
+def call_for_lines[Request](remote: Remote, row: Stream[Request], request: Request) -> list[str]:
+    """Make a call, and return the lines of its output. Raises HostError if it fails."""
+    return checked(remote.host, stream_call(remote, row, request)).stdout.decode("utf-8", "replace").splitlines()
 
 
 def call_limits(row: Stream[Any], timeout: float | None = None) -> CommandLimits:
@@ -124,6 +131,8 @@ def encode_call[Request](row: Stream[Request], request: Request, zipapp: str | N
     """Return what the host receives for a call."""
     fields: dict[str, object] = request._asdict() if hasattr(request, "_asdict") else {"message": request}
     words = [argument for word in row.usage.split() for argument in _fill_in(word, fields)]
+    if isinstance(row, Shell):
+        return _encode_shell(row, words)
     is_function = row.sent and isinstance(row, Call)
     message = fields if is_function else fields.get("message")
     lines = [] if message is None else [encode(message) + b"\n"]
@@ -131,6 +140,15 @@ def encode_call[Request](row: Stream[Request], request: Request, zipapp: str | N
         return EncodedCall([*_PYTHON, zipapp or AGENT_ZIPAPP, *words], lines)
     program = bundle_python_script(row.module, row.function, takes_json=is_function)
     return EncodedCall([*_PYTHON, "-c", PYTHON_BOOTSTRAP, *words[1:]], [program, *lines])
+
+
+def _encode_shell(row: Shell[Any], words: Sequence[str]) -> EncodedCall:
+    name, *arguments = words
+    if row.command:
+        return EncodedCall(row.command_line(arguments), [])
+    if row.has_input:
+        return EncodedCall(["sh", "-c", load_shell_script(name), name, "", *arguments], [])
+    return EncodedCall(["sh", "-s", "--", "", *arguments], [load_shell_script(name).encode()])
 
 
 def _fill_in(word: str, fields: dict[str, Any]) -> list[str]:

@@ -20,12 +20,14 @@ from queue import Empty, Queue
 from threading import Thread
 from typing import Any
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import calls
 from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.call_messages import Options
 
 from ...common.errors import HostError, InputError, parsing_host_data
-from .execute import CommandLimits, CommandResult
+from .execute import CommandResult
 from .fleet import for_each_host
+from .host_call import stream_call
 from .remote import Remote
 
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -33,10 +35,8 @@ _MAX_QUEUED_LINES = 1000  # a full queue applies backpressure to the hosts
 _OUTPUT_FIELDS = "MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT,NEXUS_SERVICE,NEXUS_APP"  # journalctl always prints some more
 INFO_PRIORITY = 6  # the syslog priority assumed for a line that has none
 REORDER_DELAY = 0.5  # seconds that a line may arrive late and still be shown in order
-_RESTART_INTERVAL = 60  # seconds between restarts of journalctl, which follows only units that had logged when it started
 _RETRY_INTERVAL = 3.0  # seconds between attempts to reach a host
 _TIMEOUT_EXIT_CODE = 124  # `timeout` stopped journalctl
-_FOLLOW_LIMITS = CommandLimits(idle_timeout=_RESTART_INTERVAL + 30, total_timeout=math.inf, max_output_bytes=0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,13 +59,14 @@ class JournalQuery:
     until: str = ""
     priority: str = ""
 
-    def argv(self, *options: str) -> list[str]:
+    def request(self, *options: str) -> Options:
+        """Return the options of journalctl for this selection, followed by `options`."""
         # Without --all, a message over 4 KiB is null.
         output_format = ["--output=json", "--all", f"--output-fields={_OUTPUT_FIELDS}"]
         units = [f"--unit={unit}" for unit in self.units]
         filters = {"grep": self.grep, "priority": self.priority, "until": self.until}
         filter_options = [f"--{name}={value}" for name, value in filters.items() if value]
-        return ["journalctl", *units, "--no-pager", "--quiet", *output_format, *filter_options, *options]
+        return Options([*units, "--no-pager", "--quiet", *output_format, *filter_options, *options])
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,16 +118,6 @@ class HostReconnected:
 JournalEvent = JournalLine | HostError | HostReconnected
 
 
-def service_units(name: str) -> list[str]:
-    """Return the units that run a service's instances and its release commands.
-
-    journalctl expands a pattern only when it starts. The first slots are listed by name, so that `--follow` includes
-    instances that start later.
-    """
-    instances = [*(naming.instance_name(name, slot) for slot in range(1, 10)), f"{name}.[1-9][0-9]*"]
-    return [*map(naming.unit_name, instances), f"nexus-release-{name}.service"]
-
-
 def parse_time_option(text: str, name: str = "--since") -> str:
     """Convert a duration (`10m`, `1h30m`) or a local time to a journalctl time that is valid in any time zone.
 
@@ -153,7 +144,7 @@ def read_journals(fleet: Iterable[Remote], query: JournalQuery) -> JournalResult
     options += [f"--lines={query.lines}", "--reverse"] if newest_first else []
 
     def read_host(remote: Remote) -> list[JournalLine]:
-        result = remote.run(query.argv(*options), repeat=True)
+        result = stream_call(remote, calls.READ_JOURNAL, query.request(*options))
         # With --grep, journalctl exits with 1 and prints no error if nothing matches.
         if result.code and (stderr := result.stderr.strip()) and not is_no_data_error(stderr):
             raise journalctl_error(remote, stderr)
@@ -303,17 +294,17 @@ class _JournalFollower:
                 if self._disconnected:
                     self._emit(HostReconnected(self._remote.host.name))
                     self._disconnected = False
-                result = self._remote.run(self._argv(), on_line=self._handle_line, limit=_FOLLOW_LIMITS)
+                result = stream_call(self._remote, calls.FOLLOW_JOURNAL, self._request(), on_line=self._handle_line)
             except HostError as error:
                 self._handle_disconnect(error)
             else:
                 self._handle_exit(result)
 
-    def _argv(self) -> list[str]:
-        """Return the command that resumes after the last line read or, without one, from the start of the initial read."""
+    def _request(self) -> Options:
+        """Return the request that resumes after the last line read or, without one, from the start of the initial read."""
         seconds = math.ceil(time.monotonic() - self._started_at)
         start_option = f"--after-cursor={self._cursor}" if self._cursor else f"--since=-{seconds}s"
-        return ["timeout", str(_RESTART_INTERVAL), *self._query.argv("--follow", "--no-tail", start_option)]
+        return self._query.request(start_option)
 
     def _handle_line(self, text: str) -> None:
         line = _parse_line(self._remote.host.name, text)

@@ -14,13 +14,14 @@ from nexus_agents.protocol.backups import (
     archive_name,
 )
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.versions import version_digest
 from nexus_agents.protocol.view import KvView
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
 
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import quote_value, sanitize_line
 from ...common.refusals import Refusal
-from ...config.model.versions import is_rolled_back, version_digest
+from ...config.model.versions import is_rolled_back
 from .checks import plan_backup, require_renamable
 from .model import PERSISTENT_HOLDS, Placement, VolumeSurvey
 

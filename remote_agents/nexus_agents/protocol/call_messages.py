@@ -20,6 +20,24 @@ class LocalSocket(NamedTuple):
     path: str
 
 
+class Options(NamedTuple):
+    """The options of a host's own program."""
+
+    options: Sequence[str]
+
+
+class Container(NamedTuple):
+    """The name of a container in Docker."""
+
+    container: str
+
+
+class Instance(NamedTuple):
+    """The name of an instance on its host."""
+
+    instance: str
+
+
 class PortTargets(NamedTuple):
     """The addresses and TCP ports to connect to."""
 
@@ -130,6 +148,39 @@ class Lookup:
     digest: str = ""
     error: str = ""
     architectures: tuple[str, ...] = ()
+
+
+class ImageName(NamedTuple):
+    """An image in the host's Docker."""
+
+    image: str
+
+
+class ImageNames(NamedTuple):
+    """Images that the host's Docker may have."""
+
+    images: Sequence[str]
+
+
+class ImageLoad(NamedTuple):
+    """The name and the manifest of the image whose archive follows on stdin."""
+
+    image: str
+    manifest: str
+
+
+class ImagePull(NamedTuple):
+    """An image to pull, and the `docker_auth_key` of its registry."""
+
+    image: str
+    registry: str
+
+
+class Retained(NamedTuple):
+    """The application that prunes, and the images or versions that must stay."""
+
+    app: str
+    retained: Sequence[str]
 
 
 class NewFiles(NamedTuple):

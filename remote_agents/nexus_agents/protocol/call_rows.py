@@ -14,6 +14,8 @@ Request = TypeVar("Request")
 Result = TypeVar("Result")
 
 UNLIMITED = float("inf")
+_MAX_OUTPUT = 1 << 25  # bytes
+ARGUMENTS = "$@"  # in the command of a `Shell`
 
 
 class Program:
@@ -74,7 +76,7 @@ class Stream(Program, Generic[Request]):
         repeat: bool = False,
         timeout: float = 60,
         total_timeout: float | None = None,
-        max_output: int = 1 << 25,
+        max_output: int = _MAX_OUTPUT,
     ) -> None:
         super().__init__(usage, handler)
         self.request = request
@@ -110,6 +112,37 @@ class Call(Stream[Request], Generic[Request, Result]):
     ) -> None:
         super().__init__(usage, handler, request, sent=sent, repeat=repeat, timeout=timeout, total_timeout=total_timeout)
         self.result, self.subject, self.has_events = result, subject, has_events
+
+
+class Shell(Stream[Request]):
+    """A shell script or one of the host's own programs, which the operator starts without Python.
+
+    Attributes:
+        command: The command line, in which ARGUMENTS stands for the words of the usage after the first. If it is empty,
+            the first word names a script in `scripts`, which gets an empty root and those words.
+        has_input: Data follows on stdin, so the script cannot be sent there.
+    """
+
+    def __init__(
+        self,
+        usage: str,
+        request: Callable[[], type[Request]],
+        command: Sequence[str] = (),
+        *,
+        has_input: bool = False,
+        repeat: bool = False,
+        timeout: float = 60,
+        total_timeout: float | None = None,
+        max_output: int = _MAX_OUTPUT,
+    ) -> None:
+        super().__init__(
+            usage, "", request, sent=True, repeat=repeat, timeout=timeout, total_timeout=total_timeout, max_output=max_output
+        )
+        self.command, self.has_input = command, has_input
+
+    def command_line(self, arguments: Sequence[str]) -> list[str]:
+        """Return `command` with these arguments."""
+        return [word for part in self.command for word in (arguments if part == ARGUMENTS else [part])]
 
 
 class BackupRun(Stream["lazy.call_messages.OnVolume"], Generic[Request, Result]):

@@ -1,4 +1,4 @@
-"""The table of the Python programs that run on hosts. `call_rows` explains its columns.
+"""The table of the programs that run on hosts. `call_rows` explains its columns.
 
 The zipapp's `__main__` dispatches from it, and the operator makes a call through `session.ssh.host_call`. Each handler's
 docstring describes what it does. Timeouts are in seconds.
@@ -10,9 +10,11 @@ from collections.abc import Callable, Sequence
 from types import NoneType
 
 from . import lazy
-from .call_rows import UNLIMITED, Agent, BackupRun, Call, Program, Request, Stream
+from .call_rows import ARGUMENTS, UNLIMITED, Agent, BackupRun, Call, Program, Request, Shell, Stream
 
 _DAY = 86400
+_DOCKER_TIMEOUT = 180  # a Docker daemon that has just started first reads its images
+_PRUNE_TIMEOUT = 600  # to remove one large version from a slow disk
 
 # The state of a host.
 VERSION = Call("--version", "common.version", lambda: NoneType, lambda: str, repeat=True)
@@ -22,6 +24,33 @@ FAILURE_LOG = Call(
     lambda: lazy.call_messages.InstanceRevision,
     lambda: str,
     repeat=True,
+)
+SHOW_LOCK = Shell("lock show", lambda: NoneType, repeat=True, timeout=15)
+READ_JOURNAL = Shell("journal [options...]", lambda: lazy.call_messages.Options, ("journalctl", ARGUMENTS), repeat=True)
+FOLLOW_JOURNAL = Shell(  # it ends after a minute, because journalctl follows only units that had logged when it started
+    "follow-journal [options...]",
+    lambda: lazy.call_messages.Options,
+    ("timeout", "60", "journalctl", ARGUMENTS, "--follow", "--no-tail"),
+    timeout=90,
+    total_timeout=UNLIMITED,
+    max_output=0,
+)
+WORKER_STATS = Shell(
+    "worker-stats",
+    lambda: NoneType,
+    ("find", "/run/nexus-metrics/worker/told.json", "-mmin", "-2", "-exec", "cat", "{}", "+"),
+    timeout=5,
+)
+# Prints a database member's status as JSON. Starting Python can take longer than the query's timeout on a busy host.
+MEMBER_STATUS = (
+    "bash",
+    "-ec",
+    r"exec <>/dev/tcp/127.0.0.1/8009; printf 'GET /status HTTP/1.0\r\n\r\n' >&0; timeout 8 grep '^{'",
+)
+QUERY_MEMBER = Shell(
+    "member-status {container}",
+    lambda: lazy.call_messages.Container,
+    ("docker", "exec", "--interactive", ARGUMENTS, *MEMBER_STATUS),
 )
 FETCH_METRICS = Call(
     "fetch-metrics", "fetch_metrics", lambda: lazy.call_messages.LocalSocket, lambda: str, sent=True, repeat=True, timeout=30
@@ -89,6 +118,29 @@ RESOLVE_TAG = Call(
     repeat=True,
     timeout=40,
 )
+INSPECT_IMAGE = Shell(
+    "inspect-image {image}",
+    lambda: lazy.call_messages.ImageName,
+    ("docker", "image", "inspect", "--", ARGUMENTS),
+    repeat=True,
+    timeout=_DOCKER_TIMEOUT,
+)
+MISSING_IMAGES = Shell(
+    "images missing [images...]", lambda: lazy.call_messages.ImageNames, repeat=True, timeout=_DOCKER_TIMEOUT
+)
+LIST_LAYERS = Shell("images layers", lambda: NoneType, repeat=True, timeout=_DOCKER_TIMEOUT)
+LOAD_IMAGE = Shell(
+    "images load {image} {manifest}",
+    lambda: lazy.call_messages.ImageLoad,
+    has_input=True,
+    repeat=True,
+    timeout=7200,  # `docker load` prints nothing until the upload ends
+    total_timeout=7200,
+)
+PULL_IMAGE = Shell("images pull {image} {registry}", lambda: lazy.call_messages.ImagePull, repeat=True, timeout=1800)
+RETRY_PULLS = Shell("images retry", lambda: NoneType, repeat=True, timeout=_DOCKER_TIMEOUT)
+PRUNE_IMAGES = Shell("images prune {app} [retained...]", lambda: lazy.call_messages.Retained, timeout=_PRUNE_TIMEOUT)
+PRUNE_SOURCES = Shell("prune-sources {app} [retained...]", lambda: lazy.call_messages.Retained, timeout=_PRUNE_TIMEOUT)
 INSTALL_FILES = Call(
     "install-files", "service_files:install", lambda: lazy.call_messages.NewFiles, lambda: NoneType, sent=True, repeat=True
 )
@@ -132,6 +184,8 @@ FETCH = Call(
     total_timeout=7200,
 )
 SHARE_IMAGE = Stream("share", "delivery.shared_image", lambda: lazy.peers.Share, timeout=7200, total_timeout=7200)
+
+RESTART_INSTANCE = Shell("restart {instance}", lambda: lazy.call_messages.Instance, timeout=600)
 
 # An operator's commands, which exchange `frames`. The operator watches them, and stops them with Ctrl-C.
 EXEC_IN_INSTANCE = Stream(

@@ -44,3 +44,13 @@ def instance_id(instance: str) -> str:
 def unit_name(instance: str) -> str:
     """Return an instance's systemd unit."""
     return f"{instance_id(instance)}.service"
+
+
+def service_units(name: str) -> list[str]:
+    """Return the units that run a service's instances and its release commands.
+
+    journalctl expands a pattern only when it starts. The first slots are listed by name, so that `--follow` includes
+    instances that start later.
+    """
+    instances = [*(instance_name(name, slot) for slot in range(1, 10)), f"{name}.[1-9][0-9]*"]
+    return [*map(unit_name, instances), release_unit(name)]

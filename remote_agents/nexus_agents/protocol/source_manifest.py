@@ -8,6 +8,8 @@ This module is sent to hosts as part of a script, so it may import only the stan
 
 from __future__ import annotations
 
+import itertools
+import posixpath
 import zlib
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -62,3 +64,23 @@ def split_pages(manifest: bytes) -> list[bytes]:
 
 def _to_bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")  # preserves names that are not valid UTF-8
+
+
+def check_link(entry: Entry) -> str:
+    """Return an error message if a link points outside the source, or else an empty string."""
+    parent = posixpath.dirname(entry.path)
+    target = posixpath.normpath(posixpath.join(parent, entry.target))
+    escapes = entry.target.startswith("/") or target == ".." or target.startswith("../")
+    return f"{entry.path} is a link to {entry.target}, which is outside the source" if escapes else ""
+
+
+def check_static_link(entry: Entry) -> str:
+    """Like `check_link`, but stricter, because Caddy is not confined to the directory as a service is to its source.
+
+    If `a` is itself a link, `a/..` can resolve anywhere. So `..` is allowed only at the start of a target.
+    """
+    if problem := check_link(entry):
+        return problem
+    parts = [part for part in entry.target.split("/") if part not in ("", ".")]
+    climbs = ".." in itertools.dropwhile(lambda part: part == "..", parts)
+    return f"{entry.path} is a link to {entry.target}, which has .. after a directory name" if climbs else ""

@@ -10,7 +10,7 @@ from . import keys
 from .codec import from_data, to_data
 from .rollouts import Rollout
 from .rows import Family
-from .spec import UNVERSIONED_KEYS, VARIANT_KEYS, ServiceSpec, content_hash
+from .spec import UNVERSIONED_KEYS, VARIANT_KEYS, RolledBackVersion, ServiceSpec, content_hash
 from .view import KvView
 
 # These are JSON keys. Versions are compared as JSON, so that new fields and those of a newer release need no code here.
@@ -108,3 +108,18 @@ def _secret_usage(spec: ServiceSpec) -> tuple[dict[str, str], set[str]]:
     """Return what `secrets_digest` covers apart from the values: the variables, and the names of all secrets."""
     interpolated = {part.partition(":")[0] for parts in spec.secret_env.values() for part in parts[1::2]}
     return dict(spec.secrets), {*spec.secrets.values(), *spec.secret_files, *interpolated}
+
+
+def version_digest(spec: ServiceSpec) -> str:
+    """Return a digest that identifies the version. It does not depend on the values of secrets."""
+    return content_hash({key: value for key, value in to_data(spec).items() if key not in UNVERSIONED_FIELDS})
+
+
+def as_rolled_back(spec: ServiceSpec) -> RolledBackVersion:
+    """Return the record that identifies a rejected version."""
+    return RolledBackVersion(version=version_digest(spec), image=spec.image, image_ids=spec.image_ids)
+
+
+def without_rollback_marker(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec in the form that is stored as the previous version."""
+    return replace(spec, rolled_back_from=None)

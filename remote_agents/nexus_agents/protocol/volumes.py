@@ -15,6 +15,7 @@ from .codec import (
 )
 from .spec import ServiceSpec
 
+VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
 VOLUME_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")  # also matches host names and the names of copies
 RENAMING = "volume.rename has not finished"  # the reason of its holds
 

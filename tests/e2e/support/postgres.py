@@ -15,11 +15,12 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
-from fabfile.config.model.postgres import MEMBER_STATUS, SERVER
+from fabfile.config.model.postgres import SERVER
 from fabfile.config.services.keys.image import database_data_directory
 from fabfile.lab import compose, engine, nodes
 from fabfile.lab.engine import Engine
 from fabfile.lab.power import LabPowerSwitch
+from nexus_agents.protocol.calls import MEMBER_STATUS
 from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines
 from tests.e2e.support.postgres_image import IS_OFFICIAL, TAGS, VERSION, build_substitute, provide_substitute
 

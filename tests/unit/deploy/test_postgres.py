@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.config.model.versions import build_rollback_spec, is_rolled_back, version_digest
+from fabfile.config.model.versions import build_rollback_spec, is_rolled_back
 from fabfile.deploy.steps.databases import with_new_secrets
 from nexus_agents.orchestrator.dependencies import Dependencies
 from nexus_agents.orchestrator.release_commands import IndexedRelease, is_ready
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
-from nexus_agents.protocol.versions import ServiceVersions
+from nexus_agents.protocol.versions import ServiceVersions, version_digest
 from tests.support.messages import make_spec
 from tests.support.samples.placements import observed
 

@@ -173,9 +173,9 @@ def test_restart_waits_for_its_own_instance(monkeypatch: pytest.MonkeyPatch) -> 
     fetch = serve(
         monkeypatch, read(reporting("web.2", passing=False)), read({keys.INSTANCE_HEALTH.of("w1"): HostHealth()}), read()
     )
-    remote = Mock(run_script=Mock(return_value=Mock(code=0)))
+    remote = Mock(run=Mock(return_value=Mock(code=0)))
     wait.restart_instance(Mock(__getitem__=lambda *_: remote), "web", read().services[0].instances[1], 60)
-    assert (remote.run_script.call_args.args[2], fetch.call_count) == ("web.2", 3)
+    assert (remote.run.call_args.args[0][-1], fetch.call_count) == ("web.2", 3)
 
 
 def test_exec_prefers_a_healthy_instance_unless_a_slot_is_given(monkeypatch: pytest.MonkeyPatch) -> None:

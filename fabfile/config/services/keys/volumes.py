@@ -18,6 +18,7 @@ from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid, Optional, Required, Schema
 
+from nexus_agents.protocol.root_access import describe_mount_exposure
 from nexus_agents.protocol.spec import ServiceSpec, VolumeMount
 
 from ....common.errors import KeyPath, ValidationError
@@ -27,7 +28,6 @@ from ...model.service import Service, Services, VolumeBackup, host_path
 from ...yaml import schema, validators
 from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, validator
-from ..root_access import describe_mount_exposure
 from . import process
 from .replicas import validate_replicas
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from fabfile.config.model.application import application_in, desired_application
-from fabfile.config.model.postgres import MEMBER_STATUS, find_databases
+from fabfile.config.model.postgres import find_databases
 from fabfile.config.model.service import Published
 from fabfile.deploy.publish import ApplicationChange, publish_application
 from fabfile.health.postgres.model import MemberStatus, Role
@@ -28,6 +28,7 @@ from fabfile.storage.postgres.operations import plan_databases, prepare_volumes,
 from fabfile.storage.postgres.passwords import with_passwords
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.application_record import ApplicationRecord
+from nexus_agents.protocol.calls import MEMBER_STATUS
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.volumes import VolumePlacement

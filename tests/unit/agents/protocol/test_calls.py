@@ -11,10 +11,13 @@ from typing import Any
 import pytest
 
 from fabfile.common.resources import AGENT_SOURCES_DIR, RESOURCES_DIR
-from fabfile.common.scripts import PROGRAMS, _with_imports
+from fabfile.common.scripts import PROGRAMS, _with_imports, load_shell_script
+from fabfile.config.model.postgres import STATUS_PORT
+from fabfile.session.facts.paths import STATS_DIRECTORY
 from nexus_agents.backups import main as backups_main
 from nexus_agents.protocol import calls
-from nexus_agents.protocol.call_rows import Agent, BackupRun, Call, Program, Stream
+from nexus_agents.protocol.call_rows import Agent, BackupRun, Call, Program, Shell, Stream
+from nexus_agents.protocol.monitoring import STATS_FILE
 
 STREAMS = [row for row in calls.ROWS if isinstance(row, Stream)]
 
@@ -30,7 +33,7 @@ def arguments(row: Program) -> list[str]:
     return re.findall(r"[{\[](\w+)", row.usage)
 
 
-@pytest.mark.parametrize("row", calls.ROWS, ids=repr)
+@pytest.mark.parametrize("row", [row for row in calls.ROWS if not isinstance(row, Shell)], ids=repr)
 def test_handler_takes_what_it_is_given(row: Program) -> None:
     parameters = handler_parameters(row)
     if isinstance(row, Agent):
@@ -52,7 +55,7 @@ def test_types_exist_and_every_field_is_sent(row: Stream[Any]) -> None:
         assert row.usage.split()[1] in backups_main._VERBS
 
 
-@pytest.mark.parametrize("row", [row for row in STREAMS if row.sent], ids=repr)
+@pytest.mark.parametrize("row", [row for row in STREAMS if row.sent and not isinstance(row, Shell)], ids=repr)
 def test_sent_handler_needs_only_its_bundle(row: Program) -> None:
     modules = _with_imports(f"nexus_agents.{row.module}" if "." in row.module else row.module)
     for node in (node for source in modules.values() for node in ast.walk(ast.parse(source))):
@@ -67,6 +70,16 @@ def test_sent_handler_needs_only_its_bundle(row: Program) -> None:
 @pytest.mark.parametrize("row", [row for row in calls.ROWS if not row.sent], ids=repr)
 def test_no_row_hides_another(row: Program) -> None:
     assert calls.find_installed(row.usage.split()) is row
+
+
+@pytest.mark.parametrize("row", [row for row in STREAMS if isinstance(row, Shell) and not row.command], ids=repr)
+def test_script_exists(row: Program) -> None:
+    assert load_shell_script(row.usage.split()[0]).startswith("#!/bin/sh")
+
+
+def test_commands_agree_with_the_constants_that_the_table_does_not_import() -> None:
+    assert f"{STATS_DIRECTORY}/worker/{STATS_FILE}" in calls.WORKER_STATS.command
+    assert f"/127.0.0.1/{STATUS_PORT};" in calls.MEMBER_STATUS[-1]
 
 
 def test_every_unit_starts_a_row() -> None:

@@ -12,12 +12,7 @@ from fabfile.config.model.resolved import as_resolved
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services
 from fabfile.config.model.service_diff import diff_services
-from fabfile.config.model.versions import (
-    build_rollback_spec,
-    changed_version_keys,
-    find_rollback_blocker,
-    without_rollback_marker,
-)
+from fabfile.config.model.versions import build_rollback_spec, changed_version_keys, find_rollback_blocker
 from fabfile.deploy.delivery.model import rollback_warnings, with_rolled_back_versions
 from nexus_agents.protocol.codec import decode, encode, from_data, to_data
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -33,7 +28,7 @@ from nexus_agents.protocol.spec import (
     ServiceSpec,
     VolumeMount,
 )
-from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
+from nexus_agents.protocol.versions import ServiceVersions, with_current_settings, without_rollback_marker
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import as_published
 from tests.support.samples.plans import parse_application

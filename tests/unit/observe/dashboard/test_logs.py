@@ -23,7 +23,7 @@ class FakeJournalHost:
     def __init__(self, name: str) -> None:
         self.host, self.clock, self.unreachable = SimpleNamespace(name=name), 100, False
 
-    def run(self, argv: list[str], **_: object) -> CommandResult:
+    def run(self, argv: list[str], _stdin: object, **_: object) -> CommandResult:
         if self.unreachable:
             raise HostError(self.host.name, "no answer")
         since = next((int(arg[9:-1]) for arg in argv if arg.startswith("--since=-")), 10_000)

@@ -10,7 +10,8 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.session.ssh.execute import CommandResult
-from fabfile.session.ssh.journal import JournalLine, JournalQuery, parse_time_option, read_journals, service_units
+from fabfile.session.ssh.journal import JournalLine, JournalQuery, parse_time_option, read_journals
+from nexus_agents.protocol.naming import service_units
 
 
 def fake_remote(name: str, *lines: str, code: int = 0, err: str = "") -> Any:
@@ -34,7 +35,7 @@ def test_invalid_time_option_is_rejected(text: str) -> None:
 
 
 def test_grep_pattern_is_passed_as_one_argument() -> None:
-    argv = JournalQuery(service_units("web"), 5, grep="--vacuum-size=1 $x").argv()
+    argv = JournalQuery(service_units("web"), 5, grep="--vacuum-size=1 $x").request().options
     assert "--grep=--vacuum-size=1 $x" in argv
     assert {"--unit=nexus-svc-web.service", "--unit=nexus-release-web.service"} <= set(argv)
 
@@ -54,7 +55,7 @@ def test_lines_of_all_hosts_are_sorted_by_time() -> None:
 def test_line_limit_with_since_selects_the_newest_lines() -> None:
     """With --since, journalctl counts from the oldest line, unless it reads backwards."""
 
-    def run(argv: list[str], **_: object) -> CommandResult:
+    def run(argv: list[str], _stdin: object, **_: object) -> CommandResult:
         entries = [entry(1, "a"), entry(2, "b"), entry(2, "c")]
         return CommandResult(0, "\n".join([*entries[:: -1 if "--reverse" in argv else 1][:2], ""]).encode(), "")
 

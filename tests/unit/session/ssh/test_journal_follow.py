@@ -35,7 +35,7 @@ class FakeJournalHost:
         if isinstance(self.runs[0][1], HostError):
             raise self.runs.pop(0)[1]  # type: ignore[misc]
 
-    def run(self, argv: list[str], on_line: Callable[[str], None], **_: object) -> CommandResult:
+    def run(self, argv: list[str], _stdin: object, on_line: Callable[[str], None], **_: object) -> CommandResult:
         position = next(arg for arg in argv if arg.startswith(("--after-cursor=", "--since=")))
         self.positions.append(position)
         first = int(position.partition("=")[2]) + 1 if position.startswith("--after") else 0

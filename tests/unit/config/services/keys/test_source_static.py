@@ -10,11 +10,10 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.service import Service, Services, desired_routes
 from fabfile.config.model.service_diff import diff_services
-from fabfile.config.model.versions import version_digest
 from fabfile.config.services import parser
 from fabfile.config.services.warnings import find_service_warnings
 from fabfile.deploy.delivery.model import with_source_digests
-from nexus_agents.protocol.versions import with_current_settings
+from nexus_agents.protocol.versions import version_digest, with_current_settings
 from tests.support.samples.cluster import CLUSTER, as_published
 
 STATIC = "static: ./public, domain: a.example"

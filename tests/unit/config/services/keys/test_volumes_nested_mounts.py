@@ -11,7 +11,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.service import Services
 from fabfile.config.services import parser
-from fabfile.config.services.root_access import find_root_access
+from nexus_agents.protocol.root_access import find_root_access
 
 WRITER = {"image": "x", "volumes": ["/srv/media:/m", "data:/d", "/home/app/site:/s"]}
 

@@ -1,4 +1,4 @@
-"""Find service settings that are equivalent to root on the host, for the plan and the importer.
+"""Find service settings that are equivalent to root on the host, for the plan, the importer and deploy keys.
 
 Capabilities, devices and supplementary groups are flagged unless they are known to be safe. Mounts are matched against the
 system's directories instead, because an application's data can be anywhere else.
@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 
-from nexus_agents.protocol.spec import NetworkMode, VolumeMount
-
-from ..model.service import VOLUMES_DIRECTORY, Service
+from .spec import NetworkMode, ServiceSpec, VolumeMount
+from .volumes import VOLUMES_DIRECTORY
 
 _ROOT_NAMES = ("root", "0")
 _CLUSTER_ACCOUNT = re.compile(r"caddy|consul|consul-api|nexus-(alerts|metrics|orchestrator)")
@@ -55,7 +54,7 @@ class _MountRule:
         def overlapping(patterns: str) -> Iterator[PurePosixPath]:
             # `map` stops at the shorter path, so this matches ancestors as well as descendants.
             parsed = map(PurePosixPath, patterns.split())
-            return (pattern for pattern in parsed if all(map(fnmatchcase, source.parts, pattern.parts, strict=False)))
+            return (pattern for pattern in parsed if all(map(fnmatchcase, source.parts, pattern.parts)))
 
         is_safe = any(len(pattern.parts) <= len(source.parts) for pattern in overlapping(self.safe))
         return any(overlapping(self.paths)) and not is_safe
@@ -139,7 +138,7 @@ class RootAccess:
         return f"{self.value} {self.effect}; treat this service as root on the host, or remove the setting"
 
 
-def find_root_access(service: Service) -> Iterator[RootAccess]:
+def find_root_access(service: ServiceSpec) -> Iterator[RootAccess]:
     """Yield each setting that can give the service control of its host."""
     user, _, group = (service.user or "").partition(":")
     if service.image is None and user in _ROOT_NAMES:
