@@ -11,12 +11,13 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
-from signal import SIGKILL
+from signal import SIGKILL, SIGTERM
 from threading import Event, Lock, Thread
 from time import sleep
 
 __all__ = [
     "SIGKILL",
+    "SIGTERM",
     "Event",
     "Lock",
     "Thread",

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -23,16 +23,21 @@ from .sources import receive_source
 from .store import ROOT, find_present
 
 _PROGRESS_SECONDS = 2
-_INVALID_DATA = (ValueError, LookupError, TypeError, AttributeError, RecursionError, zlib.error)
+INVALID_DATA = (ValueError, LookupError, TypeError, AttributeError, RecursionError, zlib.error)
 
 
 class Fetcher:
-    """Fetches artifacts, and calls `report` with the progress of long transfers."""
+    """Fetches artifacts, and calls `report` with the progress of long transfers. `receive_image` explains `repositories`."""
 
     def __init__(
-        self, report: Callable[[FetchEvent], None], root: Path = ROOT, stall_seconds: float = STALL_SECONDS
+        self,
+        report: Callable[[FetchEvent], None],
+        root: Path = ROOT,
+        stall_seconds: float = STALL_SECONDS,
+        repositories: Sequence[str] = (),
     ) -> None:
         self._report, self._root, self._stall_seconds = report, root, stall_seconds
+        self._repositories = repositories
         self._unreachable: set[str] = set()  # these are tried last, so that each artifact does not wait for them again
         self._reported_at = runtime.now()
 
@@ -47,7 +52,7 @@ class Fetcher:
         for origin in sorted(fetch.origins, key=lambda origin: origin.host in self._unreachable):
             try:
                 return replace(result, origin=origin.host, received=self._receive(fetch, origin))
-            except (PeerError, OSError, subprocess.SubprocessError, *_INVALID_DATA) as cause:
+            except (PeerError, OSError, subprocess.SubprocessError, *INVALID_DATA) as cause:
                 error, detail = _classify(cause)
             if error == FetchError.UNREACHABLE:
                 self._unreachable.add(origin.host)
@@ -60,7 +65,7 @@ class Fetcher:
         with closing(Peer(origin, fetch.artifact, on_progress, self._stall_seconds)) as peer:
             if fetch.artifact.kind == ArtifactKind.IMAGE:
                 loading = FetchEvent(artifact=fetch.artifact, state=FetchState.RECEIVING, is_loading=True)
-                receive_image(fetch.artifact, peer, self._root, partial(self._report, loading))
+                receive_image(fetch.artifact, peer, self._root, partial(self._report, loading), self._repositories)
             else:
                 receive_source(fetch, peer, self._root)
             return peer.received
@@ -75,14 +80,14 @@ class Fetcher:
 def _classify(error: Exception) -> tuple[FetchError, str]:
     if isinstance(error, PeerError):
         return error.error, str(error)
-    if isinstance(error, _INVALID_DATA):
+    if isinstance(error, INVALID_DATA):
         return FetchError.CORRUPT, f"its copy does not match the deployed digest: {error}"
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
         return FetchError.DISK_FULL, str(error.strerror)
     return FetchError.LOCAL, str(error)
 
 
-def _print_event(event: FetchEvent) -> None:
+def print_event(event: FetchEvent) -> None:
     try:
         print(encode(event).decode(), flush=True)
     except BrokenPipeError:  # the deploy was interrupted
@@ -94,7 +99,7 @@ def main() -> int:
     if sys.getfilesystemencoding() != "utf-8":  # manifests have UTF-8 paths, whatever the locale of the SSH session is
         os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606
     os.umask(0o022)
-    fetcher = Fetcher(_print_event)
+    fetcher = Fetcher(print_event)
     for fetch in decode(Fetches, sys.stdin.buffer.read()).fetches:
-        _print_event(fetcher.fetch(fetch))
+        print_event(fetcher.fetch(fetch))
     return 0

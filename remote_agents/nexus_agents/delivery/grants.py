@@ -29,10 +29,15 @@ def set_standing_grants(grants: Iterable[Grant], root: Path = ROOT) -> None:
 
 def add_temporary_grants(grants: Iterable[Grant], now: float, root: Path = ROOT) -> None:
     """Add grants for GRANT_SECONDS, and remove those that have expired. Raises OSError."""
+    remove_expired_grants(now, root)
+    _write(root / RUNTIME_DIRECTORY / f"{int(now) + GRANT_SECONDS}-{os.urandom(8).hex()}.json", grants)
+
+
+def remove_expired_grants(now: float, root: Path = ROOT) -> None:
+    """Remove the files of the grants that have expired. Raises OSError."""
     for file in (root / RUNTIME_DIRECTORY).glob("*.json"):
         if _has_expired(file, now):
             file.unlink(missing_ok=True)
-    _write(root / RUNTIME_DIRECTORY / f"{int(now) + GRANT_SECONDS}-{os.urandom(8).hex()}.json", grants)
 
 
 def grants_for(address: str, now: float, root: Path = ROOT) -> list[Grant]:

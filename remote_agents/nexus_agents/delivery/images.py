@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from ..protocol.codec import parse_json
 from ..protocol.delivery import Artifact
@@ -35,7 +35,7 @@ from ..protocol.image_content import content_digest, verified_image_config
 from ..protocol.images import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG
 from ..protocol.peers import IMAGES_SCRIPT
 from .grants import RUNTIME_DIRECTORY
-from .peer_client import CHUNK_SIZE, Peer, require_space
+from .peer_client import CHUNK_SIZE, require_space
 from .store import DOCKER_TIMEOUT
 
 _MAX_JSON_BYTES = 2 << 20
@@ -48,6 +48,16 @@ _SPOOL_DIRECTORY = "var/tmp"
 class _Image(NamedTuple):
     name: str
     layers: tuple[str, ...]
+
+
+class ImageSender(Protocol):
+    """The peer or the upload that provides an image. Everything that it returns is verified."""
+
+    def read(self, part: str, limit: int, extra_seconds: float = 0, /) -> bytes:
+        """Return the `index` or the `config`."""
+
+    def stream(self, part: str, /) -> Iterator[bytes]:
+        """Yield the compressed layer that has this content digest."""
 
 
 class ImageFiles(NamedTuple):
@@ -110,21 +120,33 @@ def _open_shared(name: str, root: Path, cleanup: ExitStack) -> ImageFiles | None
     return None
 
 
-def receive_image(artifact: Artifact, peer: Peer, root: Path, on_load: Callable[[], None]) -> None:
+def list_layers(root: Path, repositories: Sequence[str] = ()) -> list[str]:
+    """Return the output of `images.sh layers`, for the images of these repositories or else for all. Raises OSError."""
+    return _run([*_script(root), "layers", *repositories]).decode().splitlines()
+
+
+def _script(root: Path) -> list[str]:
+    return ["sh", f"{root}{IMAGES_SCRIPT}", str(root).rstrip("/")]
+
+
+def receive_image(
+    artifact: Artifact, peer: ImageSender, root: Path, on_load: Callable[[], None], repositories: Sequence[str] = ()
+) -> None:
     """Download the layers that this host lacks, verify them, and load the image under the artifact's name.
 
-    `on_load` is called when the download is complete.
+    `on_load` is called when the download is complete. With `repositories`, only their layers are reused, so that the sender
+    cannot obtain another image's layer by naming its digest.
 
     Raises:
         PeerError: The transfer failed.
         ValueError, LookupError, TypeError, AttributeError: The peer's copy is invalid.
         OSError: Docker failed, or the disk is almost full.
     """
-    script = ["sh", f"{root}{IMAGES_SCRIPT}", str(root).rstrip("/")]
+    script = _script(root)
     [inspected] = parse_json(peer.read("index", _MAX_JSON_BYTES))
     _verify_index(artifact, inspected)
     image = _parse_image(artifact.name, inspected)
-    existing = shared_layers(image.layers, parse_layer_lists(_run([*script, "layers"]).decode().splitlines()))
+    existing = shared_layers(image.layers, parse_layer_lists(list_layers(root, repositories)))
     if len(existing) == len(image.layers) and _tag_identical_image(image.name, content_digest(inspected), script):
         return
     storage = Path(_run(["docker", "info", "--format", "{{.DockerRootDir}}"]).decode().strip())

@@ -49,6 +49,7 @@ from ..protocol.source_manifest import (
 
 _SIGKILL = 9
 _CHUNK_SIZE = 1 << 17
+_MAX_LINE_BYTES = 1 << 22  # 70 bytes for each page of 128 files
 _MIN_BYTES_TO_SEARCH = 100_000  # receiving fewer is faster than searching large manifests
 
 
@@ -65,7 +66,7 @@ class Sender(Protocol):
         """Yield the next `size` bytes of the requested files."""
 
 
-class _Input:
+class Input:
     """The decompressed stdin. Reading past its end raises EOFError."""
 
     def __init__(self) -> None:
@@ -80,6 +81,8 @@ class _Input:
 
     def line(self) -> str:
         while b"\n" not in self._buffer:
+            if len(self._buffer) > _MAX_LINE_BYTES:
+                raise ValueError("the list of pages is too long")
             self._fill()
         line, _, self._buffer = self._buffer.partition(b"\n")
         return line.decode()
@@ -349,6 +352,11 @@ def create_directory(directory: Path, group: str) -> None:
 
 def main(arguments: list[str]) -> int:
     """Run the command, and return the exit code."""
+    return run(arguments, Input())
+
+
+def run(arguments: list[str], sender: Sender) -> int:
+    """Like `main`, with the upload from this sender."""
     verb, location, version, *rest = arguments
     directory = Path(location)
     if not version.isalnum():
@@ -362,7 +370,7 @@ def main(arguments: list[str]) -> int:
         checksum, active, group, app = rest
         create_directory(directory, group)
         lock(directory)
-        install(directory / version, checksum, active, app, _Input())
+        install(directory / version, checksum, active, app, sender)
     except (OSError, EOFError, ValueError, zlib.error, subprocess.CalledProcessError) as error:
         sys.stderr.write(f"cannot install the files of {directory.name}: {error}\n")
         sys.stdout.write("failed\n")

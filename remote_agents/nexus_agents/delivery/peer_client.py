@@ -46,6 +46,12 @@ def artifact_url(artifact: Artifact) -> str:
     return f"/v1/{artifact.kind}/{quote(artifact.name)}"
 
 
+def reserve_space(size: int) -> None:
+    """Make `require_space` leave at least this many bytes free, for the rest of this process."""
+    global _MIN_FREE_BYTES
+    _MIN_FREE_BYTES = max(_MIN_FREE_BYTES, size)
+
+
 def require_space(directory: Path, size: int) -> None:
     """Raise OSError with ENOSPC if `size` more bytes would leave the file system almost full."""
     if (free := shutil.disk_usage(directory).free) < size + _MIN_FREE_BYTES:

@@ -24,7 +24,11 @@ from .store import ROOT
 
 def share(stdin: IO[bytes], stdout: IO[bytes], root: Path = ROOT) -> None:
     """Read a `Share` and its archive, write one line, and provide the files until `stdin` ends. Raises OSError."""
-    request = decode(Share, stdin.readline())
+    provide(decode(Share, stdin.readline()), stdin, stdout, root)
+
+
+def provide(request: Share, stdin: IO[bytes], stdout: IO[bytes], root: Path = ROOT) -> None:
+    """Like `share`, for a request that has been read."""
     with ExitStack() as cleanup, socket.socket(socket.AF_UNIX) as listener:
         uploaded = None
         if request.size:

@@ -16,7 +16,7 @@ from ..protocol.peers import FailedAttempt, Fetch, FetchError, Fetches, FetchEve
 
 ROOT = Path("/")
 DOCKER_TIMEOUT = 180  # seconds; a Docker daemon that has just started first reads its images
-_DIRECTORIES = {ArtifactKind.SOURCE: "var/lib/nexus-releases", ArtifactKind.STATIC: "var/lib/nexus-static"}
+SOURCE_DIRECTORIES = {ArtifactKind.SOURCE: "var/lib/nexus-releases", ArtifactKind.STATIC: "var/lib/nexus-static"}
 _VERSION_NAME = re.compile(r"\w[\w.-]*/[0-9a-f]+")
 
 
@@ -24,11 +24,11 @@ def version_path(artifact: Artifact, root: Path) -> Path:
     """Return the directory of a source or of static files. Raises ValueError for any other artifact."""
     if not _is_version(artifact):
         raise ValueError(f"{artifact.name!r} is not a version of a source")
-    return root / _DIRECTORIES[artifact.kind] / artifact.name
+    return root / SOURCE_DIRECTORIES[artifact.kind] / artifact.name
 
 
 def _is_version(artifact: Artifact) -> bool:
-    return artifact.kind in _DIRECTORIES and bool(_VERSION_NAME.fullmatch(artifact.name))
+    return artifact.kind in SOURCE_DIRECTORIES and bool(_VERSION_NAME.fullmatch(artifact.name))
 
 
 def find_present(artifacts: Collection[Artifact], root: Path = ROOT) -> set[Artifact]:

@@ -20,11 +20,13 @@ class BuildInputs:
         digest: Of its repository, its architecture and its build context.
         bases: The content digests of those of its base images that were in the operator's Docker.
         pulled: The names of the base images that `--pull` has updated. Other machines may have older ones.
+        is_unverified: A deploy key has recorded it. It may be false, so only deploy keys rely on it.
     """
 
     digest: str
     bases: tuple[str, ...] = ()
     pulled: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    is_unverified: bool = field(default=False, metadata=OPTIONAL)
 
     def covers(self, other: BuildInputs) -> bool:
         """Return whether `other` has nothing new. A base image that a machine lacks counts as unchanged."""
@@ -112,6 +114,7 @@ class ApplicationRecord:
         commit: None outside a Git repository.
         at: When it was deployed, in Unix seconds.
         operator: Who deployed it, as `user@machine`.
+        key: The name of the deploy key that did, or an empty string for an operator.
         checkout: The ID of the directory that it was deployed from. Empty in records of 0.3.0.
         settings: By service. Those with only defaults are omitted.
         volumes: The named volumes that it has or has had. No other application may mount them.
@@ -123,6 +126,7 @@ class ApplicationRecord:
     commit: Commit | None = field(default=None, metadata=OPTIONAL)
     at: int = 0
     operator: str = ""
+    key: str = field(default="", metadata=OPTIONAL)
     checkout: str = field(default="", metadata=OPTIONAL)
     settings: Mapping[str, ServiceSettings] = field(default_factory=dict, metadata=OPTIONAL)
     domain_owners: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # where it is a guest, by domain

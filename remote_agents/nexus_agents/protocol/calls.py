@@ -214,6 +214,12 @@ RUN_ON_HOST = Stream(
     max_output=0,
 )
 
+# Deploy keys.
+CHECK_SSHD = Call(
+    "access-check", "access.sshd", lambda: NoneType, lambda: tuple[str, ...], subject="sshd's settings", repeat=True
+)
+INSTALL_KEYS = Call("access-install", "access.account", lambda: lazy.access.KeyList, lambda: NoneType, repeat=True)
+
 # Consul's snapshots.
 SAVE_SNAPSHOT = Stream(
     "save-snapshot {socket} {method} {path} {size}",
@@ -306,6 +312,8 @@ AGENTS = (
 _HELPERS = (
     Agent("standby-agent {settings} {app}", "standby.agent"),
     Agent("standby-lease {settings} {app}", "standby.lease"),
+    Agent("gate {settings}", "access.gate"),
+    Program("gate-source {arguments...}", "access.source_upload"),
     Program("standby-barrier", "standby.barrier_server"),
     Program("receive-standby", "standby.receiver"),
     Program("standby shutdown {app}", "standby.main"),

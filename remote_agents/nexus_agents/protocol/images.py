@@ -18,3 +18,9 @@ def image_registry(image: str) -> str:
 def docker_auth_key(registry: str) -> str:
     """Return the key under which the Docker client looks up the credentials for a registry."""
     return _DOCKER_HUB_AUTH_KEY if registry == DOCKER_HUB else registry
+
+
+def full_repository(image: str) -> str:
+    """Return an image's reference without its tag and digest: `ghcr.io/me/app` for `ghcr.io/me/app:1`."""
+    directory, slash, name = image.partition("@")[0].rpartition("/")
+    return directory + slash + name.partition(":")[0]

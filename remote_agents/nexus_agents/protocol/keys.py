@@ -283,6 +283,19 @@ RESPONSES = Family(
 )
 DNS_STATUS = Key("nexus/dns", lambda: lazy.dns.DnsStatus, Writer.RECORDS, Restore.CURRENT)
 
+# Deploy keys. A restore must not revive a key, or what it was allowed to do.
+ACCESS = "nexus/access/"
+DEPLOY_KEYS = Key("nexus/access/keys", lambda: lazy.access.KeyList, Writer.OPERATOR, Restore.CURRENT)
+CLUSTER_OUTLINE = Key("nexus/access/outline", lambda: lazy.access.ClusterOutline, Writer.OPERATOR, Restore.CURRENT)
+KEY_GRANTS = "nexus/access/grants/"  # readable by the gates of all hosts
+KEY_SCOPES = Family("nexus/access/grants/scopes/{app}", lambda: lazy.access.Scope, Writer.GATE, Restore.CURRENT)
+KEY_OFFERS = Family("nexus/access/grants/offers/{app}", lambda: lazy.access.Offer, Writer.GATE, Restore.CURRENT)
+# The Unix time at which a key has announced that it restarts an instance in place.
+KEY_RESTARTS = Family("nexus/access/grants/restarts/{service}", lambda: float, Writer.GATE, Restore.CURRENT)
+KEY_RECEIPTS = Family(
+    "nexus/access/receipts/{host}/{app}", lambda: lazy.access.Receipt, Writer.GATE, Restore.CURRENT, deleted_with_host=True
+)
+
 # The records of the operator's commands.
 APPLICATION_LOCKS = Family("nexus/application-locks/{app}", lambda: lazy.locks.LockHolder, Writer.OPERATOR, Restore.CURRENT)
 PENDING_RESTORES = Family("nexus/restores/{volume}", lambda: lazy.restores.PendingRestore, Writer.OPERATOR, Restore.CURRENT)

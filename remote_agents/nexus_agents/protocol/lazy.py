@@ -7,6 +7,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from . import access as access
     from . import alerts as alerts
     from . import application_record as application_record
     from . import archive as archive

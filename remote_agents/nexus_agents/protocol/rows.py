@@ -31,6 +31,7 @@ class Writer(Flag):
     METRICS = auto()
     BACKUP = auto()
     BACKUP_MANAGER = auto()
+    GATE = auto()  # for a deploy key; a manager's gate also writes some of the operator's keys
 
 
 class Restore(Enum):

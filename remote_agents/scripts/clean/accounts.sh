@@ -30,6 +30,16 @@ remove_accounts() {
   done
 }
 
+# The account of deploy keys is in no manifest. The agents remove it, with its sessions and its socket.
+remove_deploy_keys() {
+  grep -qs '^nexus-deploy:.*:/usr/local/lib/nexus/gate-shell$' "$root/etc/passwd" || return 0
+  if output=$(live sh -c 'echo {} | /usr/bin/python3 -I /usr/local/lib/nexus/nexus-agents.pyz access-install' 2>&1); then
+    say "step remove the deploy keys"
+  else
+    say "left the account nexus-deploy: $output"
+  fi
+}
+
 # caddy.service enables tcp_migrate_req. Restore the kernel default (0) unless the operator's sysctl files set it.
 reset_kernel() {
   setting=$root/proc/sys/net/ipv4/tcp_migrate_req

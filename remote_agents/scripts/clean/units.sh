@@ -16,6 +16,7 @@ stop_units() {
   live systemctl stop nexus-orchestrator-undo.timer 2>/dev/null || :   # left by an interrupted restore: see orchestrator.sh
   disable_units nexus-alerts.service   # first, so that the intended shutdown triggers no alerts
   disable_units nexus-files.socket
+  remove_deploy_keys
   disable_units nexus-backup-scheduler.service nexus-backup-manager.service nexus-backup-server.service
   if is_managed_unit nexus-worker.service; then   # running backups, restores and their isolated copies
     live systemctl stop 'nexus-backup-*' 'nexus-staging-*' 2>/dev/null || :

@@ -2,8 +2,9 @@
 # Query, pull and prune the container images that deploys install on a host.
 #
 # usage: images.sh ROOT missing IMAGE…   print `missing IMAGE` for each missing image
-#        images.sh ROOT layers           print one line of JSON for each image whose layers an upload can reuse: the list of
-#                                        its layers, or with the containerd image store its manifest
+#        images.sh ROOT layers [REPO…]   print one line of JSON for each image whose layers an upload can reuse: the list of
+#                                        its layers, or with the containerd image store its manifest. With repositories,
+#                                        only for their images
 #        images.sh ROOT load IMAGE JSON  load the archive on stdin, whose manifest is JSON
 #        images.sh ROOT tag IMAGE NAME   give an image another name
 #        images.sh ROOT pull IMAGE KEY   pull the image if it is missing, with the credentials for registry KEY if a deploy
@@ -30,7 +31,11 @@ start() {
 # The containerd store has no API for the blobs of an image. Its ID is the digest of its manifest, which `load` has recorded.
 layers() {
   start
-  ids=$(docker image ls --quiet --no-trunc | sort -u)
+  for repository; do
+    set -- "$@" "--filter=reference=$repository"
+    shift
+  done
+  ids=$(docker image ls --quiet --no-trunc "$@" | sort -u)
   [ -n "$ids" ] || return 0
   if docker info --format '{{json .DriverStatus}}' | grep -q io.containerd.snapshotter; then
     find "$records_dir" -type f ! -empty -exec sha256sum {} + 2>/dev/null | while read -r digest file; do

@@ -1,0 +1,1 @@
+"""The gate, which serves deploy keys on every host, and the account through which they reach it."""
