@@ -8,6 +8,7 @@ NexusError                        an error that the operator can act on
 │   └── MultipleErrors            errors from several files or hosts
 ├── HostError                     one host failed or is unreachable
 │   ├── HostKeyError              its SSH host key is unknown or has changed
+│   ├── LoginDeniedError          its sshd has accepted no key
 │   └── ApplyError                it did not reach its desired state
 ├── LockBusyError                 another process holds a lock
 ├── LockLostError                 this process no longer holds its lock
@@ -82,6 +83,10 @@ class HostError(NexusError):
 
 class HostKeyError(HostError):
     """The host's SSH key is unknown or does not match the pinned key."""
+
+
+class LoginDeniedError(HostError):
+    """The host's sshd, or that of its jump host, has accepted no key."""
 
 
 class LockBusyError(NexusError):

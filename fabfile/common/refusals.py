@@ -55,6 +55,12 @@ class Refusal(Enum):
     HOST_KEY_CHANGED = auto()
     JUMP_HOST_UNKNOWN = auto()
 
+    # Deploy keys
+    OPERATOR_REQUIRED = auto()
+    OTHER_APPLICATION = auto()
+    DUPLICATE_KEY = auto()
+    SSHD_REFUSES_ACCOUNT = auto()
+
     # Membership
     ALREADY_MEMBER = auto()
     NOTHING_TO_REPLACE = auto()

@@ -80,6 +80,6 @@ def _publish(run: Run) -> None:
 
 
 def _apply(run: Run, stage: order.Stage) -> None:
-    for kind in stage:
+    for kind in (kind for kind in stage if kind in order.KEY_STEPS or not run.session.cluster.deploy_key):
         if run.plan.publishes or not kind.needs_publication:  # read each time, because a step can change the plan
             run.plan.step(kind).apply(run)

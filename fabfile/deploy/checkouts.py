@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
+from nexus_agents.protocol.access import key_holder
 from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 
@@ -17,7 +18,7 @@ from ..common.formatting import join_truncated
 from ..common.operator_name import operator_name
 from ..config.model.ancestry import Ancestry
 from ..config.model.application import ApplicationState, list_applications
-from ..config.model.cluster import Cluster
+from ..config.model.cluster import Cluster, KeyLogin
 from ..config.model.service import Published, Services
 from ..session.state.operations import compare_hosts_file
 from ..session.workspace.git import checkout_id, compare_commits, lacks_uncommitted_changes, read_commit
@@ -28,20 +29,23 @@ from .plan.model import ApplicationPlan
 _MAX_NAMES = 3
 
 
-def describe_checkout(services: Services, deployed: ApplicationRecord) -> tuple[ApplicationRecord, Ancestry]:
+def describe_checkout(
+    services: Services, deployed: ApplicationRecord, key: KeyLogin | None = None
+) -> tuple[ApplicationRecord, Ancestry]:
     """Return the record of this deploy, and how its checkout relates to the deployed one."""
     if services.source is None:
         return deployed, Ancestry.UNKNOWN
     directory, previous = services.source.parent, deployed.commit
-    commit, checkout, operator = read_commit(directory), checkout_id(directory), operator_name()
-    is_own = deployed.checkout == checkout if deployed.checkout else deployed.operator == operator
+    commit, checkout, name = read_commit(directory), checkout_id(directory), key.name if key else ""
+    operator = key_holder(name) if key else operator_name()
+    is_own = deployed.key == name and (deployed.checkout == checkout if deployed.checkout else deployed.operator == operator)
     ancestry = compare_commits(directory, commit, previous, is_own=is_own)
     if commit and previous and not is_own and lacks_uncommitted_changes(directory, commit, previous):
         ancestry = Ancestry.DIVERGED
     elif previous and not commit:  # an unpacked copy can be of any age, and would erase the recorded commit
         ancestry = Ancestry.UNRELATED
     commit = commit and commit.following(previous)
-    return replace(deployed, commit=commit, at=int(time.time()), operator=operator, checkout=checkout), ancestry
+    return replace(deployed, commit=commit, at=int(time.time()), operator=operator, key=name, checkout=checkout), ancestry
 
 
 def record_without_changes(plan: ApplicationPlan, ancestry: Ancestry) -> ApplicationRecord | None:
@@ -78,6 +82,8 @@ def application_checkout_risks(
     """Return the risks of an outdated checkout, and of a project that is already deployed under another name."""
     record, is_environment = plan.before.record, bool(plan.services.environment)
     renamed = () if plan.before.specs or is_environment else tuple(_rename_risks(cluster, plan.after, published))
+    if plan.publishes and record and record.key and not cluster.deploy_key:
+        return _risks_after_key(plan.before.name, record, ancestry)
     switches_branch = is_environment and ancestry is not Ancestry.UNRELATED
     if not (plan.publishes and record and record.commit) or switches_branch:
         return renamed
@@ -87,6 +93,17 @@ def application_checkout_risks(
         message = f"this directory has no Git history, so it may be older than {deployed}"
         return (DataRisk(RiskKind.UNRELATED, (plan.before.name,), message, "deploy from a clone, with git installed"),)
     return (*_outdated_risks(plan.before.name, ancestry, deployed), *renamed)
+
+
+def _risks_after_key(app: str, record: ApplicationRecord, ancestry: Ancestry) -> tuple[DataRisk, ...]:
+    """Return a risk unless an operator's checkout is known to contain what a deploy key has deployed."""
+    if ancestry is Ancestry.CURRENT:
+        return ()
+    deployed = f"commit {record.commit.label}" if record.commit else "the version"
+    message = (
+        f"this checkout may undo changes, because it is not known to contain {deployed} that {record.operator} deployed"
+    )
+    return (DataRisk(RiskKind.BEHIND, (app,), message, "once they are committed and pushed, update the checkout: git pull"),)
 
 
 def _outdated_risks(subject: str, ancestry: Ancestry, deployed: str) -> tuple[DataRisk, ...]:

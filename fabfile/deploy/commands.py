@@ -122,7 +122,7 @@ def plan(
 ) -> None:
     """Show what deploy would change, as diffs."""
     file = plan_file.plan_output_path(out) if out else None
-    cluster, request = _load_request(inventory_, hosts, env, time.time() if pull else 0)
+    cluster, request = _load_request(inventory_, hosts, env, time.time() if pull else 0, has_file=bool(file))
     with Session(cluster) as session:
         deploy_plan = prepare_deploy(session, request, read_only=True)
     if json:
@@ -137,7 +137,9 @@ def plan(
         raise Exit(code=2)
 
 
-def _load_request(inventory: str, selector: str, environment: str, pulled_at: float) -> tuple[Cluster, DeployRequest]:
+def _load_request(
+    inventory: str, selector: str, environment: str, pulled_at: float, *, has_file: bool
+) -> tuple[Cluster, DeployRequest]:
     """Request the cluster flow if the project has a hosts.yml, and the application flow if it has a services.yml.
 
     An environment, which may be a pull request's preview, never changes hosts unless `--hosts` selects them.
@@ -145,10 +147,11 @@ def _load_request(inventory: str, selector: str, environment: str, pulled_at: fl
 
     Args:
         pulled_at: The time of `--pull` in Unix seconds, or 0.
+        has_file: Whether a plan is saved or applied. Its digests need the cluster's secrets, which a deploy key lacks.
     """
     if selector:
         require_hosts_file(inventory)
-    cluster, services = load_with_services(inventory, environment)
+    cluster, services = load_with_services(inventory, environment, accepts_key=not (selector or has_file))
     if pulled_at:
         if not services.source:
             raise InputError(["--pull: this project has no services.yml"], "run it in the project of each application")
@@ -193,7 +196,9 @@ def deploy(
     if saved_plan and pull and not saved_plan.pulled_at:
         raise InputError(["--pull: the plan was saved without it"], f"inv plan --pull --out {plan_}")
     pulled_at = saved_plan.pulled_at if saved_plan else time.time() if pull else 0
-    cluster, request = _load_request(inventory_, saved_plan.hosts if saved_plan else hosts, env, pulled_at)
+    cluster, request = _load_request(
+        inventory_, saved_plan.hosts if saved_plan else hosts, env, pulled_at, has_file=bool(saved_plan)
+    )
     progress = JsonProgress() if json else None
     risks = parse_comma_list("--accept-risk", accept_risk)
     request = replace(request, yes=yes, accepted_risks=risks, progress=progress or request.progress)

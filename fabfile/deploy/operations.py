@@ -35,9 +35,10 @@ from ..session.state.inventory import check_hosts_listed
 from ..session.state.operations import push_inventory
 from ..session.workspace.state import PULLED_FILE, REPLICATED_FILE
 from ..session.workspace.vault.service_secrets import require_secrets
-from ..session.workspace.vault.store import Vault
 from ..storage.volumes.risk_review import accept_risks, describe_accepted, may_not_occur, show_risks
 from ..storage.volumes.risks import parse_data_state
+from .access.holder import find_changes_of_plan, load_secrets, refuse, require_build_secrets
+from .access.install import update_keys
 from .application_flow import apply_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
@@ -106,7 +107,7 @@ def run_deploy(cluster: Cluster, request: DeployRequest) -> None:
         except OutdatedPlanError as error:
             print_message(f"{error.message}; planning again")
         if not cluster.has_hosts_file:
-            cluster = load_inventory(str(cluster.source))
+            cluster = load_inventory(str(cluster.source), accepts_key=True)
 
 
 def prepare_deploy(session: Session, request: DeployRequest, *, read_only: bool = False) -> DeployPlan:
@@ -133,10 +134,16 @@ def prepare_deploy(session: Session, request: DeployRequest, *, read_only: bool 
             application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
     moves = plan_moves(session, hosts, published_after(hosts, observed.published), app) if hosts else ()
     plan = DeployPlan(session.cluster, observed, hosts, application, moves=moves)
-    return _with_effects(session, with_standbys(session, plan) if request.plans_standbys else plan, read_only)
+    if application and (key := session.cluster.deploy_key):
+        refuse(key, find_changes_of_plan(application, observed.published or Published(), observed.values))
+    elif request.plans_standbys:
+        plan = with_standbys(session, plan)
+    return _with_effects(session, plan, read_only)
 
 
 def _require_secrets(session: Session, services: Services) -> None:
+    if session.cluster.deploy_key:
+        return require_build_secrets(services)
     try:
         require_secrets(session.cluster, services)
     except InputError as error:
@@ -162,14 +169,19 @@ def _prepare_application(
         return prepare_application(
             session, services, facts, published_after(hosts, observed.published), hosts.secrets, workload
         )
-    check_identity(cluster, facts)
-    published, secrets = observed.published, Vault(cluster.state).load()
+    if not cluster.deploy_key:  # it has no state to compare, and only this cluster's gates accept it
+        check_identity(cluster, facts)
+    published, secrets = observed.published, load_secrets(cluster)
     if not (published and published.hosts and secrets):
         problem = "no manager responds" if facts else "it has not been deployed yet"
         hint = "inv status" if facts else "deploy its hosts first: inv deploy --hosts all"
         raise RefusedError(Refusal.NO_LEADER, f"cannot deploy {services.app} to cluster {cluster.name}: {problem}", hint)
     has_unlisted = not published.hosts.hosts.keys() <= {host.name for host in cluster.hosts}
-    if has_unlisted and not cluster.has_hosts_file and load_inventory(str(cluster.source)).hosts != cluster.hosts:
+    if (
+        has_unlisted
+        and not cluster.has_hosts_file
+        and load_inventory(str(cluster.source), accepts_key=True).hosts != cluster.hosts
+    ):
         raise OutdatedPlanError("the hosts")  # they were added while this command waited for the cluster lock
     check_hosts_listed(cluster, published.hosts.hosts)
     session.cluster = with_published_roles(cluster, published.hosts)
@@ -217,7 +229,7 @@ def _with_effects(session: Session, plan: DeployPlan, read_only: bool) -> Deploy
         workload = fetch_workload(session, plan.observed)
         plan = replace(plan, placement_notes=check_placement(plan, after, workload, standby_plans(plan)))
         plan = replace(plan, application=application and fit_handover(application, after, workload))
-    if application and (read_only or application.publishes):
+    if application and (read_only or application.publishes) and not cluster.deploy_key:
         mounted = {volume for spec in application.before.specs.values() for volume in spec.pinned_volumes}
         unchanged = () if plan.backup_changes else mounted  # `doctor` reports those
         print_warnings(find_backup_warnings(application.services, cluster, before.volume_hosts, unchanged))
@@ -270,6 +282,7 @@ def apply_deploy(session: Session, plan: DeployPlan, request: DeployRequest) -> 
     elif plan.hosts:
         print_warnings(push_inventory(plan.cluster, plan.hosts.selected, unless_behind=True))
     if plan.hosts:
+        update_keys(session, plan.hosts)
         apply_moves(session, plan.hosts, plan.moves, request.command, progress)
         apply_other_standbys(session, plan, progress)
     if application := plan.application:

@@ -66,7 +66,8 @@ def check_application_works(
     if readings is None or time.monotonic() - readings.read_at > _MAX_READING_AGE:
         readings = Readings()
     health = readings.health or next(poll_services(session))
-    check_owner_logins(session, health, plan.services, plan.secrets)
+    if not cluster.deploy_key:
+        check_owner_logins(session, health, plan.services, plan.secrets)
     if down := down_services(health) & names:  # it may only be restarting, and the wait explains a failure
         wait_for_services(session, plan.services, down)
     if has_changes and cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):

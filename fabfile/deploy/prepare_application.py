@@ -25,14 +25,16 @@ from ..session.facts.model import Facts
 from ..storage.postgres.logins import with_password_changes
 from ..storage.postgres.operations import plan_databases
 from ..storage.postgres.plan import DatabaseChanges
+from .access.holder import keep_databases
 from .checkouts import describe_checkout
 from .delivery.application_build import ApplicationBuild, build_application
 from .delivery.build_images import hidden_file_warnings, unset_argument_warnings
 from .delivery.file_plan import plan_service_files
 from .delivery.plan import unavailable_warnings
 from .delivery.planner import plan_delivery
-from .host_paths import check_host_paths
+from .host_paths import MissingPaths, check_host_paths
 from .plan.application import application_warnings, check_application
+from .plan.checks import hosts_without_engine
 from .plan.model import ApplicationPlan, Supply
 from .release_commands import fetch_undone_releases, find_failed_releases
 from .steps.databases import PrepareDatabases
@@ -62,10 +64,14 @@ def prepare_application(
         NexusError: A precondition or a build fails.
     """
     cluster, hosts = session.cluster, [host for host in session.cluster.hosts if host.name in facts]
-    expanded = plan_databases(session, with_domain_owners(services, published), facts, published, secrets)
-    check_application(cluster, expanded.services, facts, expanded.published)
-    missing_paths = check_host_paths(session, services, facts, published)
-    docker_installs = plan_docker_installs(session, expanded.services, hosts, facts)
+    if key := cluster.deploy_key:
+        expanded = keep_databases(cluster, key, with_domain_owners(services, published), published, secrets)
+        missing_paths, docker_installs = MissingPaths(), hosts_without_engine(expanded.services, hosts, facts)
+    else:
+        expanded = plan_databases(session, with_domain_owners(services, published), facts, published, secrets)
+        check_application(cluster, expanded.services, facts, expanded.published)
+        missing_paths = check_host_paths(session, services, facts, published)
+        docker_installs = plan_docker_installs(session, expanded.services, hosts, facts)
     print_warnings(unset_argument_warnings(services))  # before the build, which may fail because of them
     build = build_application(session, expanded.services, facts, expanded.published, expanded.secrets)
     pins = PinInputs(expanded.published, workload, missing_paths.by_host)
@@ -76,7 +82,7 @@ def prepare_application(
         files=plan_service_files(cluster, facts, expanded.published, expanded.secrets, build.services),
         artifacts=plan_delivery(session, facts.keys(), facts, expanded.published, build),
     )
-    record, ancestry = describe_checkout(build.services, published.records.get(services.app, ApplicationRecord()))
+    record, ancestry = describe_checkout(build.services, published.records.get(services.app, ApplicationRecord()), key)
     plan = plan_application(cluster, build, expanded, facts=facts, record=record, supply=supply)
     active = [service for service in services if service.name not in published.stops]
     session = session.via_running(facts)

@@ -24,7 +24,7 @@ from ..session.consul_client.published_services import PUBLISHED_PREFIXES, parse
 from ..session.consul_client.service_files import read_files
 from ..session.context import Session
 from ..session.facts.model import Facts
-from ..session.workspace.vault.store import Vault
+from .access.holder import load_secrets
 from .delivery.file_plan import list_needed_files
 from .delivery.plan import Reason
 from .plan.hosts import with_published_roles
@@ -186,7 +186,7 @@ def supply_rollback(session: Session, spec: ServiceSpec, facts: Mapping[str, Fac
     Raises:
         RefusedError: No host has its image or source, or a worker cannot get its secrets or files.
     """
-    published, secrets = fetch_published(session.store), Vault(session.cluster.state).load()
+    published, secrets = fetch_published(session.store), load_secrets(session.cluster)
     if not (published and published.hosts and secrets):
         raise RefusedError(Refusal.NO_LEADER, "cannot read the cluster's hosts and secrets", "inv status")
     # Without registries, because a login that was changed since the last deploy must not be handed out.

@@ -18,7 +18,7 @@ from ..session.state.operations import require_state_present
 from .endpoints import route_urls
 from .history import LoggedEvent
 from .primary import fetch_events, promote_manager
-from .queries import fetch_cluster_health, fetch_routes, fetch_services_health
+from .queries import fetch_application_health, fetch_cluster_health, fetch_routes, fetch_services_health
 from .status_view import print_wrapped, show_status
 from .verify import fetch_trace, history_checks, run_checks
 
@@ -26,9 +26,9 @@ from .verify import fetch_trace, history_checks, run_checks
 @command(help={"verbose": "also show every host and the Raft leader (or set NEXUS_VERBOSE=1)"})
 def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show whether the cluster is healthy, each problem with the command to run next, and the services with their URLs."""
-    with Session(load_inventory(inventory_)) as session:
+    with Session(load_inventory(inventory_, accepts_key=True)) as session:
         require_state_present(session)
-        health = fetch_cluster_health(session)
+        health = fetch_application_health(session) if session.cluster.deploy_key else fetch_cluster_health(session)
         if json:
             print_json(health.json())
         else:
@@ -82,7 +82,7 @@ def events(
     c: Context, follow: bool = False, lines: int = 50, json: bool = False, inventory_: str = "", debug: bool = False
 ) -> None:
     """Show the event log, oldest first: elections, placements, moves and scaling."""
-    with Session(load_inventory(inventory_)) as session:
+    with Session(load_inventory(inventory_, accepts_key=True)) as session:
         require_state_present(session)
         recorded = list(fetch_events(session, forever=False))
         for event in recorded[-lines:] if lines else recorded:

@@ -157,7 +157,8 @@ class ClusterHealth:
         These are maintenance, failed versions, recent restarts, running drills, and other firewalls (only `verify` tests
         whether they block cluster traffic).
         """
-        return (*(note.line for note in self.typed_notes), *_missing_backup_notes(self.consul))
+        without_backups = () if self.cluster.deploy_key else _missing_backup_notes(self.consul)
+        return (*(note.line for note in self.typed_notes), *without_backups)
 
     @property
     def typed_notes(self) -> tuple[Problem, ...]:

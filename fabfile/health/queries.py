@@ -56,6 +56,14 @@ def fetch_cluster_health(session: Session) -> ClusterHealth:
     return cluster_health_from_facts(session, *session.probe())
 
 
+def fetch_application_health(session: Session) -> ClusterHealth:
+    """Query what a deploy key may know: its application's services, without the hosts and the backups. Raises HostError."""
+    server, services = session.query(lambda consul: (consul.host, query_services_health(consul)))
+    # The gate has confirmed the key with a consistent read, so there is a leader.
+    status = ConsulStatus(server=server, leader="unknown", services_health=with_member_statuses(session, services))
+    return ClusterHealth(session.cluster, status, hosts=())
+
+
 def cluster_health_from_facts(session: Session, facts: Mapping[str, Facts], errors: Sequence[HostError]) -> ClusterHealth:
     """Query Consul and combine its status with the results of a probe that has just run."""
     managers = session.via_reachable(facts).managers

@@ -34,7 +34,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
         verbose: List every problem, and add the hosts and the leaders.
     """
     problems, services = health.typed_problems, health.consul.services_health
-    if all(set(host.units.values()) == {"absent"} for host in health.hosts):
+    if health.hosts and all(set(host.units.values()) == {"absent"} for host in health.hosts):
         _print_verdict(health, "not deployed", "bold yellow", pluralize(len(health.hosts), "host"))
         print_wrapped("hint: ", "inv deploy", "cyan")
     elif problems:
@@ -44,7 +44,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
         _print_verdict(health, "running with errors", "bold yellow", f"most requests to {join_truncated(failing, 3)} fail")
         print_wrapped("hint: ", f"inv service.logs {failing[0]}", "cyan")
     else:
-        counts = f"{pluralize(len(health.hosts), 'host')}, {pluralize(len(listed_services(services)), 'service')}"
+        counts = f"{pluralize(len(health.cluster.hosts), 'host')}, {pluralize(len(listed_services(services)), 'service')}"
         _print_verdict(health, "healthy", "bold green", f"{counts}, primary {services.primary}")
     unlisted = (f"{name} is in the cluster but not in hosts.yml, so it was not checked" for name in health.unlisted_hosts)
     about_standbys = (*standby_notes(services.standbys), *protection_notes(services.standbys))
@@ -65,7 +65,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
         print()
         for line in records:
             print_wrapped("DNS: ", line)
-    if verbose:
+    if verbose and health.hosts:
         _print_details(health)
 
 
@@ -101,7 +101,8 @@ def summarize_units(states: Mapping[str, str]) -> str:
 
 
 def _print_verdict(health: ClusterHealth, verdict: str, style: str, details: str) -> None:
-    create_console().print(Text.assemble(f"Cluster {health.cluster.name} is ", (verdict, style), f": {details}"))
+    subject = f"Application {key.app}" if (key := health.cluster.deploy_key) else f"Cluster {health.cluster.name}"
+    create_console().print(Text.assemble(f"{subject} is ", (verdict, style), f": {details}"))
 
 
 def _print_problems(health: ClusterHealth, problems: Sequence[Problem], limit: int) -> None:
@@ -115,7 +116,7 @@ def _print_problems(health: ClusterHealth, problems: Sequence[Problem], limit: i
         print_wrapped("   hint: ", command, "cyan")
     if len(problems) > limit:
         print_wrapped("", f"To see {len(problems) - limit} more: inv status --verbose")
-    if _DOCTOR not in by_command:
+    if _DOCTOR not in by_command and not health.cluster.deploy_key:
         print_wrapped("", f"For a full diagnosis: {_DOCTOR}")
 
 

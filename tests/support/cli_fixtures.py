@@ -9,7 +9,7 @@ import pytest
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
 from fabfile.session.ssh.fleet import close_spare_remotes
-from fabfile.session.state import copies, operations
+from fabfile.session.state import copies, key_login, operations
 from tests.support.cli_types import RunCli
 
 
@@ -17,6 +17,7 @@ from tests.support.cli_types import RunCli
 def _unreachable_managers(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Keep commands from pulling the cluster's state from the example addresses. The tests of `state` override this."""
     monkeypatch.setattr(operations, "CopyReader", lambda *_: copies.CopyReader([], None))
+    monkeypatch.setattr(key_login, "is_operator_denied", lambda _: False)
     yield
     close_spare_remotes()
 

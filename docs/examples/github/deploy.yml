@@ -1,4 +1,4 @@
-# Save this as .github/workflows/deploy.yml. SSH_KEY is an administrator's key for the whole cluster.
+# Save this as .github/workflows/deploy.yml. DEPLOY_KEY is the private half of a key from `nexus access.add`.
 name: deploy
 on: {push: {branches: [main]}}
 permissions: {contents: read}
@@ -15,8 +15,8 @@ jobs:
           ~/nexus-ops/inv --list >/dev/null
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with: {fetch-depth: 0}  # so that a job for an older commit is recognized
-      - env: {SSH_KEY: "${{ secrets.SSH_KEY }}"}
+      - env: {DEPLOY_KEY: "${{ secrets.DEPLOY_KEY }}"}
         run: |
           install -D -m 600 known_hosts ~/.ssh/known_hosts
-          printf '%s\n' "$SSH_KEY" | install -m 600 /dev/stdin ~/.ssh/id_ed25519
+          printf '%s\n' "$DEPLOY_KEY" | install -m 600 /dev/stdin ~/.ssh/id_ed25519
           ~/nexus-ops/inv deploy --yes

@@ -214,6 +214,9 @@ _SECRETS = (
     Entry("secrets.export", "Export all secrets to an encrypted file", ["prod-secrets.age", "prod.key --recovery-key"]),
     Entry("secrets.import", "Import exported secrets", ["prod-secrets.age"]),
     Entry("secrets.rotate", "Rotate cluster keys, tokens or certificates", ["tokens"]),
+    Entry("access.add", "Allow a key to deploy one application", ["ci ci.pub", "ci-staging ci.pub --env staging"]),
+    Entry("access.list", "List the deploy keys", [""]),
+    Entry("access.remove", "Remove a deploy key", ["ci"]),
 )
 
 _CLUSTER = (
@@ -294,7 +297,7 @@ TOPICS = (
     Topic("hosts", "Hosts", _HOSTS),
     Topic("volumes", "Volumes", _VOLUMES),
     Topic("postgres", "PostgreSQL", _POSTGRES),
-    Topic("secrets", "Secrets", _SECRETS),
+    Topic("secrets", "Secrets and deploy keys", _SECRETS),
     Topic("cluster", "Cluster", _CLUSTER),
     CHAOS_TOPIC,
     Topic("development", "Lab and development", _DEVELOPMENT),

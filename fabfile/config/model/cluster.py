@@ -142,6 +142,15 @@ class SshDefaults:
 
 
 @dataclass(frozen=True, slots=True)
+class KeyLogin:
+    """The deploy key with which this machine has logged in. `subnets` has the number of each host's subnet."""
+
+    name: str = ""
+    app: str = ""
+    subnets: Mapping[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
 class Cluster:
     """The validated content of hosts.yml.
 
@@ -164,6 +173,7 @@ class Cluster:
         backups: The backup destinations by name, in file order. Empty if backups are disabled.
         text: The content of hosts.yml.
         has_hosts_file: False if the inventory came from the managers. `source` then names a missing file in the project.
+        deploy_key: Set if the hosts are reached through their gates. Most other settings then have their defaults.
     """
 
     name: str
@@ -192,6 +202,7 @@ class Cluster:
     backups: Mapping[str, BackupDestination] = field(default_factory=dict)
     text: str = field(default="", compare=False, repr=False)
     has_hosts_file: bool = True
+    deploy_key: KeyLogin | None = None
 
     @property
     def backup_secret_names(self) -> set[str]:

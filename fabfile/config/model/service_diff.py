@@ -43,8 +43,8 @@ _REVERT_ENDS = "the revert ends: services.yml describes the running version"
 _ROLLBACK_ENDS = "; the rollback ends: this version may still contain the change that was rolled back"
 _ROLLOUT_FIELDS = ("exclusive", "auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
 # A field of a spec, or of a route -> its key in services.yml
-_SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
-_SPEC_KEYS |= dict.fromkeys(("engine", "group", "prefer_local"), "postgres")
+SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
+SPEC_KEYS |= dict.fromkeys(("engine", "group", "prefer_local"), "postgres")
 _ROUTE_KEYS = {
     "accounts": "basic_auth",
     "aliases": "domain",
@@ -171,7 +171,7 @@ def _changed_fields(before: Json, after: Json) -> list[str]:
 
 def _describe_changed_keys(before: ServiceSpec, after: ServiceSpec) -> str:
     """Return `; changed: env.MODE, image`, or an empty string."""
-    keys = sorted({_SPEC_KEYS.get(key, key) for key in _changed_fields(_flatten_spec(before), _flatten_spec(after))})
+    keys = sorted({SPEC_KEYS.get(key, key) for key in _changed_fields(_flatten_spec(before), _flatten_spec(after))})
     return f"; changed: {', '.join(keys)}" if keys else ""
 
 

@@ -18,7 +18,7 @@ from ...session.context import Session
 from ...session.facts.model import Facts
 from ...storage.postgres.server_scripts import with_server_scripts
 from .build_sources import build_and_pack_sources
-from .file_contents import with_secret_digests
+from .file_contents import with_published_digests, with_secret_digests
 from .model import eligible_hosts, with_rolled_back_versions
 from .registry_images import with_registry_architectures
 from .resolve_images import resolve_service_images
@@ -77,8 +77,11 @@ def build_application(
             session.report(
                 f"{service.name}: keeping the previous image, because the newer one was rejected; --pull retries the tag"
             )
-    with_scripts = with_server_scripts(with_images, accepted)
-    resolved = as_resolved(with_secret_digests(_with_shared_builds(with_scripts), secrets))
+    linked = _with_shared_builds(with_server_scripts(with_images, accepted))
+    has_secrets = not session.cluster.deploy_key
+    resolved = as_resolved(
+        with_secret_digests(linked, secrets) if has_secrets else with_published_digests(linked, published)
+    )
     final = with_rolled_back_versions(resolved, published)
     build = ApplicationBuild(final, images, _find_unresolved_tags(session, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)

@@ -29,7 +29,7 @@ from ...config.model.cluster import RegistryLogin
 from ...config.model.resolved import ResolvedServices
 from ...config.model.routes import CustomCertificate, ServiceRoute
 from ...config.model.secrets import Secrets, ServiceSecrets
-from ...config.model.service import Service, Services
+from ...config.model.service import Published, Service, Services
 from ...config.services.keys.secrets import check_service_secrets, instance_secret_names
 from ...session.facts.service_files import ServiceFile
 from ...session.workspace.vault.credentials import with_password_hashes
@@ -53,6 +53,21 @@ def with_secret_digests[S: Services](services: S, secrets: Secrets) -> S:
 
         digest = file_digest(_secret_values(service, stored)) if instance_secret_names(service) else ""
         return with_password_hashes(replace(service, secrets_digest=digest), stored).map_routes(with_certificate)
+
+    return replace(services, entries=tuple(map(with_digests, services)))
+
+
+def with_published_digests[S: Services](services: S, published: Published) -> S:
+    """Like `with_secret_digests`, for a deploy key, which keeps the published secrets and sees no password hash."""
+    certificates = {(route.domain, route.path): route.custom_certificate for route in published.routes}
+
+    def with_route_digests(route: ServiceRoute) -> ServiceRoute:
+        digest = (certificates.get((route.domain, route.path)) or "new") if route.tls else ""
+        return replace(route, custom_certificate=digest, accounts=dict.fromkeys(route.basic_auth, ""))
+
+    def with_digests(service: Service) -> Service:
+        digest = published.services.get(service.name, service).secrets_digest
+        return replace(service, secrets_digest=digest).map_routes(with_route_digests)
 
     return replace(services, entries=tuple(map(with_digests, services)))
 

@@ -81,6 +81,8 @@ def plan_service_files(
             applications as they are published, so a secret that was set since their deploy is not handed out.
     """
     app = services.app if services is not None else None
+    if cluster.deploy_key:  # it changes no file, and a host that has missed one gets it from the managers
+        return ServiceFilesPlan(app)
     by_host, stored = list_needed_files(cluster, published or Published(), secrets, services)
     missing, present, has_unneeded = {}, {}, False
     for name, fact in facts.items():

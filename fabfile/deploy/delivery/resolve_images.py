@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
@@ -67,17 +68,17 @@ def _resolve_local_images(
 
     own = {model.image_repository(service.image or "") for service in local}
     puller = BasePuller(at=services.pulled_at, own=own, query=query, report=session.report) if services.pulled_at else None
-    record = published.records.get(services.app)
+    recorded = record.builds if (record := published.records.get(services.app)) else {}
     directory = (services.source or cluster.source).parent
     stored = Vault(cluster.state).load() if any(map(build_secret_names, local)) else None
     builder = ImageBuilder(
         app=services.app,
         directory=directory,
         state=cluster.state,
-        secrets=stored.app_values(services.app) if stored else {},
+        secrets=os.environ if cluster.deploy_key else stored.app_values(services.app) if stored else {},
         report=session.report,
         variants=preferred_variants(published),
-        inputs=dict(record.builds) if record else {},
+        inputs={build: own for build, own in recorded.items() if cluster.deploy_key or not own.is_unverified},
         is_lost=is_lost,
         puller=puller,
     )

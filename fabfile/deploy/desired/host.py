@@ -52,6 +52,7 @@ from .backups import BackupContext, backup_manifests
 from .consul import consul_manifest, consul_view
 from .file_service import file_service_manifest
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
+from .gate import gate_manifest
 from .network import NetworkView, network_manifest, router_manifest
 
 _FIRST_SNAPSHOT_DELAY = 60  # seconds from the start of the timer to the first manager's first snapshot
@@ -130,6 +131,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     if delivery_units(host, context.cluster.has_mesh):
         parts.append(agents.delivery_manifest(context.cluster, host, context.secrets, context.agents))
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
+    parts.append(gate_manifest(context.cluster, host, context.secrets))
     if file_service_units(host, context.cluster.has_mesh):
         parts.append(file_service_manifest(context.cluster, host, address.mesh, context.secrets, context.agents))
     if context.cluster.alerts and has_firewall:

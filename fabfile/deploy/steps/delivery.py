@@ -94,8 +94,8 @@ def prune(run: Run) -> None:
     published = read_under_lock(session.store, run.lock).published
     if published.needed is not None:
         prune_unused(session, plan.facts, app, published.needed, plan.supply.artifacts, run.progress)
-    # Consul may store files that no host has.
-    _, stored = list_needed_files(session.cluster, run.observed, plan.secrets)
+    # Consul may store files that no host has. Those that a deploy key's versions no longer need wait for an operator.
+    stored = () if session.cluster.deploy_key else list_needed_files(session.cluster, run.observed, plan.secrets)[1]
     if plan.supply.files.has_files or any(app_of_path(file.path) == app for file in stored):
         prune_service_files(session, plan.supply.files, published, plan.secrets, run.progress)
     run.has_pruned = True

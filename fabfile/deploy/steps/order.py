@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import databases, delivery, handover, publication, recovery_time, release_commands, standby, waiting
+from . import databases, delivery, handover, publication, recovery_time, release_commands, standby, uploads, waiting
 from .step import Step
 
 type Stage = tuple[type[Step], ...]
@@ -14,7 +14,9 @@ PREPARATION: Stage = (
 )
 # No service may start without its files or data.
 PUBLICATION: Stage = (
+    uploads.OfferUploads,
     delivery.Deliver,
+    uploads.ConfirmUploads,
     publication.ReadState,
     delivery.StoreFiles,
     publication.GuardData,
@@ -53,6 +55,27 @@ AFTER_LOCK: Stage = (
 )
 # In place of the stages under the lock, if no step has work and nothing is left to prune.
 WITHOUT_WORK: Stage = (waiting.AwaitServices,)
+
+# The steps that a deploy key applies. It skips the others, and its plan is refused if one of them would have work.
+KEY_STEPS: Stage = (
+    publication.RecordCommit,
+    publication.RequireCurrentPlan,
+    uploads.OfferUploads,
+    delivery.Deliver,
+    uploads.ConfirmUploads,
+    publication.ReadState,
+    publication.AnnounceChanges,
+    publication.SavePreviousVersions,
+    recovery_time.UploadWal,
+    publication.Publish,
+    release_commands.RetryFailures,
+    waiting.AwaitServices,
+    recovery_time.PrintRestoreTime,
+    delivery.PruneAfterFailure,
+    waiting.ReportForcedStops,
+    delivery.Prune,
+    delivery.AwaitSecondCopies,
+)
 
 _STAGES = (BEFORE_LOCK, PREPARATION, PUBLICATION, ROLLOUT, AFTER_FAILURE, AFTER_SUCCESS, AFTER_LOCK, WITHOUT_WORK)
 # One step of each kind, with nothing planned. Planners fill them in with `ApplicationPlan.with_steps`.

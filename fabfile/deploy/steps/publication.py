@@ -55,7 +55,8 @@ class RequireCurrentPlan(Step):
     def apply(self, run: Run) -> None:
         cluster, deploy, plan = run.session.cluster, run.deploy, run.plan
         name, observed = plan.after.name, deploy.observed.published
-        if plan.supply.files.has_files or any(route.accounts for route in plan.after.routes):
+        has_secrets = plan.supply.files.has_files or any(route.accounts for route in plan.after.routes)
+        if has_secrets and not cluster.deploy_key:
             require_current_state(cluster)
             current = Vault(cluster.state).load() or plan.secrets
             if with_secret_digests(plan.services, current) != plan.services:

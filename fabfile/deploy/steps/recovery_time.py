@@ -97,6 +97,9 @@ def print_time_before_release(session: Session, plan: ApplicationPlan) -> None:
         if plan.step(RetryFailures).release_commands or (plan.retries and not plan.step(RepeatReleaseCommands).services):
             print_message("note: this was a retry; the first attempt has printed an earlier time")
         before = int(min(times)) - 1  # a margin, because the database's host has a different clock
+        if session.cluster.deploy_key:  # it cannot read the repositories
+            print_message(f"hint: an operator can restore it with --at '{format_exact_time(before)}'; see {_GUIDE}")
+            return
         for volume in volumes:
             archives, unreadable = _read_archives(session, plan, volume)
             if nearest_times(archives, before)[0] != before and not unreadable:  # the command started after the last upload

@@ -156,7 +156,7 @@ def _show_logs(
         raise InputError(["--env: does not apply to --unit"], f"inv logs --env {quote_value(env)}")
     if follow and until:
         raise InputError(["--until: cannot be combined with --follow"], "omit --follow or --until")
-    cluster = load_inventory(inventory)
+    cluster = load_inventory(inventory, accepts_key=bool(service or prefers_application) and not unit)
     if service and hosts == "workers" and not cluster.hosts_with_role("worker"):
         raise InputError(
             [f"{cluster.source.name}: no host has the role worker, so no services are running"],
@@ -171,7 +171,10 @@ def _show_logs(
         query, units=[*(unit for name in sources for unit in naming.service_units(name)), *units] or _CLUSTER_UNITS
     )
     view = LogView(
-        max(len(host.name) for host in selected), as_json, follow, fetch_service_scope(cluster).owners if as_json else {}
+        max(len(host.name) for host in selected),
+        as_json,
+        follow,
+        fetch_service_scope(cluster, env).owners if as_json else {},
     )
     with Session(cluster, selected) as session:
         started = time.monotonic()

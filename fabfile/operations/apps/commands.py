@@ -9,6 +9,7 @@ from invoke.context import Context
 from ...common.formatting import format_bytes, pluralize
 from ...config.model.application import ApplicationState, list_applications
 from ...config.services.environments import NAME_VARIABLE
+from ...deploy.access.install import known_keys
 from ...health.queries import fetch_services_health
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory
@@ -19,6 +20,7 @@ from ...session.context import Session
 from ...session.state.inventory import require_deployed_hosts
 from ...session.state.operations import require_state_present
 from ...storage.volumes.risk_review import review_risks
+from ..access.operations import remove_keys
 from . import operations
 from .model import COLUMNS, ApplicationSummary
 
@@ -66,11 +68,14 @@ def remove(
             print_message(f"nothing changed: {name} is removed; to delete its data: inv app.remove {name} --volumes")
             return
         deploy = operations.plan_empty_deploy(session, removal.application)
-        _show_removal(removal)
+        deploy_keys = [key.name for key in known_keys(cluster).values() if key.app == name]
+        _show_removal(removal, deploy_keys)
         risks = operations.removal_risks(removal.application, deploy.data_risks if deploy else (), delete_volumes=volumes)
         accepted = review_risks(risks, accept_risk, yes=yes)
         subject = f"{name} and its data" if volumes else name
         confirm_by_name(f"Remove {subject} from cluster {cluster.name}{accepted}?", name, yes)
+        if deploy_keys:  # they would otherwise apply to a later application of the same name
+            remove_keys(session, deploy_keys)
         operations.remove_application(session, removal, deploy)
     remainder = "" if removal.is_complete else f"; to delete its volumes and secrets: inv app.remove {name} --volumes"
     print_message(f"removed {name}{remainder}")
@@ -84,7 +89,7 @@ def _environment_of(application: ApplicationState) -> str:
     return named if application.name.endswith(f"-{named}") else ""
 
 
-def _show_removal(removal: operations.Removal) -> None:
+def _show_removal(removal: operations.Removal, deploy_keys: list[str]) -> None:
     application = removal.application
     data = [f"{d.name} on {d.host} ({format_bytes(d.size)})" for d in removal.directories]
     secrets = [pluralize(len(removal.secrets), "secret")] if removal.secrets else []
@@ -92,6 +97,7 @@ def _show_removal(removal: operations.Removal) -> None:
         "stop": sorted(application.service_names),
         "withdraw": [route.domain + route.path for route in application.routes],
         "delete" if removal.is_complete else "retain": [*data, *secrets],
+        "revoke": [f"the deploy key {name}" for name in deploy_keys],
         "backups": [f"no new ones of {volume}; the existing ones remain" for volume in application.policies],
     }
     for topic, items in lines.items():

@@ -20,13 +20,15 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ...common.errors import HostError, InputError, MultipleErrors
 from ...common.formatting import join_truncated, pluralize, quote_value
 from ...config.model.cluster import Cluster
+from ...config.model.service import Published
 from ...config.placement.capacity import check_change_fits
 from ...config.yaml.schema import with_suggestion
+from ...deploy.access.holder import find_changes_of_application, refuse
 from ...deploy.container_data import fetch_container_risks, fetch_instance_risks, scales_down
 from ...deploy.data_risks import fetch_spec_risks
 from ...deploy.file_edits import revert_on_failure
 from ...deploy.operations import DeployRequest, run_deploy
-from ...deploy.plan.observe import probe_when_unlocked
+from ...deploy.plan.observe import fetch_published, probe_when_unlocked
 from ...deploy.previous_versions import plan_service_rollback, supply_rollback
 from ...deploy.steps.recovery_time import upload_before_release
 from ...deploy.wait import wait_for_services
@@ -67,7 +69,7 @@ _INSTANCE_HELP = {
 @command(name="list", help={"name": "list the instances of this service, with their addresses"})
 def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List the services with their instances, hosts, and total use of memory and CPU (100% is one core)."""
-    cluster = load_inventory(inventory_)
+    cluster = load_inventory(inventory_, accepts_key=True)
     name = resolve_service(cluster, name, env)
     with Session(cluster) as session:
         require_state_present(session)
@@ -122,7 +124,7 @@ def deploy(
     debug: bool = False,
 ) -> None:
     """Apply services.yml without changing the hosts, and wait until its services are ready."""
-    cluster, services = load_with_services(inventory_, env)
+    cluster, services = load_with_services(inventory_, env, accepts_key=True)
     if services.source is None:
         raise InputError([f"{SERVICES_FILE} not found next to {cluster.source.name}"], "create one: inv init")
     awaited = tuple(service.name for service in services if name in ("", service.name, service.short_name))
@@ -224,7 +226,7 @@ def restart(
     c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, accept_risk: str = "", debug: bool = False
 ) -> None:
     """Restart a service's instances one at a time. Unless it is stop-first, each replacement becomes healthy first."""
-    cluster = load_inventory(inventory_)
+    cluster = load_inventory(inventory_, accepts_key=True)
     name = resolve_service(cluster, name, env)
     with Session(cluster, changes=True) as session:
         state = fetch_restart_state(session, name)
@@ -335,13 +337,16 @@ def rollback(
     debug: bool = False,
 ) -> None:
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
-    cluster = load_inventory(inventory_)
+    cluster = load_inventory(inventory_, accepts_key=True)
     name = resolve_service(cluster, name, env)
     with Session(cluster) as session:
         facts, _ = probe_when_unlocked(session, ())
         session.check_versions(session[host] for host in facts)
         reachable = session.via(session.via_reachable(facts).managers or session.managers)
         planned = reachable.query(lambda consul: plan_service_rollback(consul, name))
+        if key := cluster.deploy_key:
+            after, published = planned.application.with_spec(planned.spec), fetch_published(reachable.store) or Published()
+            refuse(key, find_changes_of_application(planned.application, after, published))
         services = read_deployed_services(reachable.store)
         workload = fetch_services_health(session).workload
         replaced, assigned = [planned.application.specs[name]], {name: workload.hosts_of(name)}

@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from importlib.metadata import distribution
 from pathlib import Path
 
+from nexus_agents.protocol.access import GATE_PROGRAMS, GATE_SCRIPTS
 from nexus_agents.protocol.postgres import BACKUP_SCRIPT
 
 from ...common.atomic_write import write_atomically
 from ...common.resources import AGENT_SOURCES_DIR, REMOTE_DIR
+from ...common.scripts import PROGRAMS, load_shell_script
 from ...common.version import VERSION
 from .model import AgentProgram
 
@@ -48,6 +50,8 @@ def _read_sources() -> Iterator[tuple[str, bytes]]:
     for path in SOURCES.rglob("*.py"):
         yield f"nexus_agents/{path.relative_to(SOURCES).as_posix()}", path.read_bytes()
     yield BACKUP_SCRIPT, (REMOTE_DIR / BACKUP_SCRIPT).read_bytes()
+    yield from ((f"{name}.py", (PROGRAMS / f"{name}.py").read_bytes()) for name in GATE_PROGRAMS)
+    yield from ((f"{name}.sh", load_shell_script(name).encode()) for name in GATE_SCRIPTS)
 
 
 def _library_entries() -> Iterator[tuple[str, bytes]]:

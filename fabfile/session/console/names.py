@@ -12,8 +12,9 @@ from dataclasses import dataclass
 from nexus_agents.protocol.applications import DEFAULT_APP, qualified_name, short_name
 from nexus_agents.protocol.spec import member_names
 
-from ...common.errors import InputError
+from ...common.errors import InputError, RefusedError
 from ...common.formatting import join_truncated, quote_value
+from ...common.refusals import Refusal
 from ...config.model.application import list_applications
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published
@@ -80,8 +81,17 @@ def spell_name(project: str, owner: str, name: str) -> str:
 
 
 def project_app(cluster: Cluster, env: str = "") -> str:
-    """Return the application of the project and `--env`. Raises InputError if either is invalid."""
-    return load_application(cluster.source.parent, env).name
+    """Return the application of the project and `--env`. Raises InputError if either is invalid, or RefusedError."""
+    app = load_application(cluster.source.parent, env).name
+    require_app_of_key(cluster, app)
+    return app
+
+
+def require_app_of_key(cluster: Cluster, app: str) -> None:
+    """Raise RefusedError if this machine has a deploy key for another application."""
+    if (key := cluster.deploy_key) and key.app != app:
+        hint = f"add --env {key.app.removeprefix(f'{app}-')}" if key.app.startswith(f"{app}-") else "check `app` and --env"
+        raise RefusedError(Refusal.OTHER_APPLICATION, f"the deploy key {key.name} is for {key.app}, not for {app}", hint)
 
 
 def resolve_service(cluster: Cluster, name: str, env: str = "") -> str:

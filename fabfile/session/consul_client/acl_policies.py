@@ -152,6 +152,10 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         return {**_READ_NODES, "key_prefix": {keys.ROOT: _READ, **dict.fromkeys((keys.OWNERSHIP, *outputs), _WRITE)}}
     if kind == "files":  # reads the encrypted files and who needs them, but nothing that a worker can write
         return {"key_prefix": dict.fromkeys((keys.SERVICE_FILES, keys.DESIRED_HOSTS, *CATALOG_INPUTS), _READ)}
+    if kind == "gate":  # confirms deploy keys and their uploads; on a manager, it also reads and publishes for them
+        if host in managers:
+            return {**_READ_NODES, "session": dict.fromkeys(managers, _WRITE), "key_prefix": {keys.ROOT: _WRITE}}
+        return {"key_prefix": {keys.DEPLOY_KEYS: _READ, keys.KEY_GRANTS: _READ, keys.KEY_RECEIPTS.prefix(host): _WRITE}}
     if kind == "snapshot":  # a snapshot contains all tokens, so Consul requires acl:write to take one
         return {"acl": "write"}
     raise KeyError(name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nexus_agents.protocol import naming
+from nexus_agents.protocol import access, naming
 from nexus_agents.protocol.peers import IMAGES_SCRIPT
 from nexus_agents.protocol.standby import LEASE_SCRIPT
 
@@ -152,6 +152,12 @@ FILES_SETTINGS_FILE = "/etc/nexus/secret-files.json"
 FILES_TOKEN_FILE = "/etc/nexus/secret-files-token"
 FILES_PATHS = (FILES_SETTINGS_FILE, FILES_TOKEN_FILE, *(SYSTEMD_DIRECTORY + unit for unit in FILES_UNITS))
 
+# The gate for deploy keys. Its socket is enabled only while there is a key, so no manifest lists it as a unit.
+GATE_SETTINGS_FILE = "/etc/nexus/gate.json"
+GATE_TOKEN_FILE = "/etc/nexus/secret-gate-token"
+GATE_UNITS = (access.GATE_SOCKET, access.GATE_UNIT)
+GATE_PATHS = (GATE_SETTINGS_FILE, GATE_TOKEN_FILE, access.ACCOUNT_SHELL, *(SYSTEMD_DIRECTORY + unit for unit in GATE_UNITS))
+
 # Snapshots
 SNAPSHOT_TIMER = "nexus-snapshot.timer"
 SNAPSHOT_SCRIPT = "/usr/local/lib/nexus/snapshot.sh"
@@ -230,6 +236,8 @@ PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UN
 _COMPONENT_PATHS = (
     *SNAPSHOT_PATHS,
     *FILES_PATHS,
+    *GATE_PATHS,
+    access.AUTHORIZED_KEYS,
     *FIREWALL_CHECK_PATHS,
     *ALERTS_PATHS,
     *RECORDS_PATHS,

@@ -11,7 +11,9 @@ from typing import Any
 
 from paramiko import AuthenticationException, ChannelException, SSHException
 
-from ...common.errors import HostError, HostKeyError
+from nexus_agents.protocol.access import ACCOUNT
+
+from ...common.errors import HostError, HostKeyError, LoginDeniedError
 from ...config.model.cluster import Host
 from .auth import LoginTimeoutError, TooManyKeysError
 from .execute import CommandResult, LimitExceededError, login_hint, shorten_server_message
@@ -111,9 +113,11 @@ def _authentication_error(host: Host, error: BaseException, server: _Server) -> 
     hint = f"set {server.login_keys}, or load the key into your agent; try: ssh {server.user or 'USER'}@{server.name}"
     if skipped:
         hint = f"{'; '.join(skipped)}; or set {server.login_keys}"
-    if server.user == "root":
+    if server.user == ACCOUNT:
+        hint = "an operator can check the deploy key with inv access.list, and install it on all hosts with inv deploy"
+    elif server.user == "root":
         hint += "; sshd may also deny root logins (PermitRootLogin)"
-    return HostError(host.name, f"{server} denied access to {server.user or 'your user'} ({reason})", hint)
+    return LoginDeniedError(host.name, f"{server} denied access to {server.user or 'your user'} ({reason})", hint)
 
 
 def _login_disconnected_error(host: Host, error: TooManyKeysError, server: _Server) -> HostError:

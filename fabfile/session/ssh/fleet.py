@@ -16,6 +16,8 @@ from queue import SimpleQueue
 from threading import Thread
 from types import TracebackType
 
+from nexus_agents.protocol.access import SUMMARIZE
+
 from ...common.concurrency import get_interruptibly
 from ...common.errors import HostError
 from ...common.scripts import load_shell_script
@@ -23,7 +25,9 @@ from ...config.model.cluster import Cluster, Host
 from ..facts.model import Facts
 from ..facts.paths import IDENTITY_FILE, MANAGED_PATHS, PROBED_UNITS
 from ..facts.probe import parse_probe_output
+from ..facts.summary import facts_from_summary
 from ..workspace.vault.store import Vault
+from .host_call import call
 from .remote import Remote
 
 # High enough to hide the latency of distant hosts. `connect.login_throttle` protects each sshd and jump host.
@@ -42,7 +46,7 @@ def shared_remote(cluster: Cluster, host: Host) -> Remote:
     for fleet in reversed(active_fleets):
         if (remote := fleet.remotes.get(host.name)) and remote.host == host:
             return remote
-    return share_remote(_take_remote(cluster, host))
+    return share_remote(take_remote(cluster, host))
 
 
 def share_remote(remote: Remote) -> Remote:
@@ -51,7 +55,8 @@ def share_remote(remote: Remote) -> Remote:
     return remote
 
 
-def _take_remote(cluster: Cluster, host: Host) -> Remote:
+def take_remote(cluster: Cluster, host: Host) -> Remote:
+    """Return the spare connection to the host, or else a new one. The caller owns it."""
     if remote := _spare_remotes.pop(host.name, None):
         # The command may have pinned an untrusted key since.
         if (remote.host, remote.cluster.ssh) == (host, cluster.ssh) and not remote.has_untrusted_key:
@@ -129,7 +134,7 @@ class Fleet:
 
     def __init__(self, cluster: Cluster, hosts: Iterable[Host] | None = None) -> None:
         self.cluster = cluster
-        self.remotes = {h.name: _take_remote(cluster, h) for h in (cluster.hosts if hosts is None else hosts)}
+        self.remotes = {h.name: take_remote(cluster, h) for h in (cluster.hosts if hosts is None else hosts)}
         _raise_open_file_limit(max(1024, 256 + 4 * len(self.remotes)))  # a drill's load exceeds macOS's 256
         self.reload_tokens()
 
@@ -185,6 +190,10 @@ def _raise_open_file_limit(count: int) -> None:
 
 def probe_host(remote: Remote, previous: bool = False) -> Facts:
     """Gather one host's facts. `previous` also reads the manifest of the previous generation, for a rollback."""
+    if key := remote.cluster.deploy_key:
+        summary = call(remote, SUMMARIZE, None)
+        remote.accept_identity(summary.identity.encode())
+        return facts_from_summary(summary, key.app)
     options = ["--previous"] if previous else []
     arguments = ["", ",".join(PROBED_UNITS), *options, *MANAGED_PATHS]
     # The probe returns the identity file, which saves the round trip of a separate format check.

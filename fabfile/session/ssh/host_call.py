@@ -108,7 +108,10 @@ def stream_call[Request](
     Raises:
         HostError: The host is unreachable, or the call exceeded a limit.
     """
-    argv, start = encode_call(row, request, zipapp)
+    if remote.cluster.deploy_key:  # the gate has its own copy of each handler, and its own time limits
+        (argv, start), wrapper = _encode_request(row, request), ()
+    else:
+        argv, start = encode_call(row, request, zipapp)
     stdin = chain(start, data) if start else data
     if row.repeat and iter(stdin) is stdin:  # a second attempt reads it again
         stdin = list(stdin)
@@ -129,17 +132,21 @@ def call_limits(row: Stream[Any], timeout: float | None = None) -> CommandLimits
 
 def encode_call[Request](row: Stream[Request], request: Request, zipapp: str | None = None) -> EncodedCall:
     """Return what the host receives for a call."""
-    fields: dict[str, object] = request._asdict() if hasattr(request, "_asdict") else {"message": request}
-    words = [argument for word in row.usage.split() for argument in _fill_in(word, fields)]
+    words, lines = _encode_request(row, request)
     if isinstance(row, Shell):
         return _encode_shell(row, words)
-    is_function = row.sent and isinstance(row, Call)
-    message = fields if is_function else fields.get("message")
-    lines = [] if message is None else [encode(message) + b"\n"]
     if not row.sent:
         return EncodedCall([*_PYTHON, zipapp or AGENT_ZIPAPP, *words], lines)
-    program = bundle_python_script(row.module, row.function, takes_json=is_function)
+    program = bundle_python_script(row.module, row.function, takes_json=isinstance(row, Call))
     return EncodedCall([*_PYTHON, "-c", PYTHON_BOOTSTRAP, *words[1:]], [program, *lines])
+
+
+def _encode_request[Request](row: Stream[Request], request: Request) -> EncodedCall:
+    """Return the row's usage with the request's values, and the line of its message if it has one."""
+    fields: dict[str, object] = request._asdict() if hasattr(request, "_asdict") else {"message": request}
+    words = [argument for word in row.usage.split() for argument in _fill_in(word, fields)]
+    message = fields if row.sent and isinstance(row, Call) else fields.get("message")
+    return EncodedCall(words, [] if message is None else [encode(message) + b"\n"])
 
 
 def _encode_shell(row: Shell[Any], words: Sequence[str]) -> EncodedCall:

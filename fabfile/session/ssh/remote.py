@@ -23,6 +23,8 @@ from urllib.parse import parse_qsl
 from paramiko import Channel, ChannelException, Transport
 from paramiko.common import OPEN_FAILED_ADMINISTRATIVELY_PROHIBITED
 
+from nexus_agents.protocol.access import RELAY
+
 from ...common.errors import HostError, HostKeyError
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
@@ -249,7 +251,7 @@ class Remote:
 
     def _check_format(self) -> None:
         """Read the host's identity file, unless it has passed before. Raises like `accept_identity`."""
-        if self.is_format_checked:
+        if self.is_format_checked or self.cluster.deploy_key:  # a gate runs no `cat`, and a probe makes the check
             return
         result = self._execute(f"cat {IDENTITY_FILE}", (), _IDENTITY_LIMITS)  # every user can read it
         if result.connection_lost:
@@ -264,7 +266,9 @@ class Remote:
         self.is_format_checked = True
 
     def _root_command(self, argv: Iterable[str], stdin: Iterable[bytes]) -> tuple[str, Iterable[bytes]]:
-        """Return the command line and stdin that run `argv` as root."""
+        """Return the command line and stdin that run `argv` as root, or that ask the gate of deploy keys for it."""
+        if self.cluster.deploy_key:
+            return shlex.join(argv), stdin
         if self.connection.user != "root":
             argv, stdin = as_root(argv, stdin)
         return quote_for_login_shell("exec " + shlex.join(argv)), stdin
@@ -317,7 +321,7 @@ class Remote:
             raise translate_ssh_error(self.host, error) from error
 
     def _open_relay(self) -> Channel:
-        command, stdin = self._root_command(relay_argv(), ())
+        command, stdin = self._root_command([RELAY.usage] if self.cluster.deploy_key else relay_argv(), ())
         try:
             return open_relay(self._open_session(), self.host, command, stdin, CONNECT_TIMEOUT)
         except HostError:

@@ -23,7 +23,7 @@ from ...common.refusals import Refusal
 from ...common.strict_json import JsonError, parse_json_object
 from ...config.model.secrets import Secrets
 from ..facts.cluster_format import CLUSTER_FORMAT
-from ..workspace.state import PULLED_FILE, REPLICATED_FILE, SECRETS_FILE, StateDirectory
+from ..workspace.state import ACCESS_FILE, PULLED_FILE, REPLICATED_FILE, SECRETS_FILE, StateDirectory
 from ..workspace.vault.credentials import snapshot_public_key
 from ..workspace.vault.export import back_up_files
 from ..workspace.vault.serialization import UnknownFieldError, parse_secrets, serialize_secrets
@@ -33,7 +33,7 @@ from .model import ClusterState, DeployedInventory, with_local_records, with_loc
 
 DEPLOY_FILES = ("versions.json", "addresses.json", "acl.json", "maintenance.json")
 HISTORY_FILES = ("maintenance.json", "verified.json")
-_SHARED_FILES = sorted({*DEPLOY_FILES, *HISTORY_FILES})
+_SHARED_FILES = sorted({*DEPLOY_FILES, *HISTORY_FILES, ACCESS_FILE})
 _VERSION = re.compile(r"[0-9a-f]{16}")
 _ID = re.compile(r"[0-9a-f]{16}(-[0-9a-f]{8})?")
 
@@ -155,7 +155,7 @@ def _update_records(directory: Path, new: ClusterState, old: ClusterState | None
     base = old.records if old else pulled if pulled.get("version") in (new.version, *new.ancestors) else None
     files: dict[str, Any] = {"cluster.json": {"id": new.cluster_id}}
     for name, records in new.records.items():
-        pending = read_local_records(directory, name) if base else {}
+        pending = read_local_records(directory, name) if base and name != ACCESS_FILE else {}  # no removed key may stay
         files[name] = with_local_records(records, base.get(name, {}) if base else {}, pending)
     if SecretStorage(directory).is_on_disk:
         (directory / PULLED_FILE).unlink(missing_ok=True)

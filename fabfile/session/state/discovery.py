@@ -21,7 +21,7 @@ from ...config.inventory.ssh import split_gateway, validate_ssh_destination
 from ...config.model.cluster import BinarySource, Cluster, Host, SshDefaults
 from ...config.yaml.validators import validate_port, validate_user_name
 from ..facts.identity import original_id
-from ..ssh.fleet import share_remote
+from ..ssh.fleet import share_remote, take_remote
 from ..ssh.openssh import SshConfigError, resolve_ssh_settings
 from ..ssh.remote import Remote
 from ..workspace.hosts_file import HOSTS_FILE, STATE_ROOT, find_hosts_file, load_hosts_text
@@ -72,7 +72,7 @@ def discover_cluster(entry_points: Cluster, env: Mapping[str, str], cwd: Path) -
         MultipleErrors: No listed manager is reachable.
         RefusedError: None has a valid inventory, or they are not all in the cluster of the state directory.
     """
-    remotes = [Remote(entry_points, host) for host in entry_points.hosts]
+    remotes = [take_remote(entry_points, host) for host in entry_points.hosts]
     reader = CopyReader(remotes, None)
     first = next((copy for copy in reader.answers() if copy.state and copy.state.inventory), None)
     if not (first and first.state and first.state.inventory):
@@ -130,7 +130,7 @@ def _build_cluster(
     """Return the cluster as this machine reaches it, and cache its host keys. `entry` is the manager that sent `first`."""
     try:
         stored = load_hosts_text(inventory.text, entry_points.source, env, cwd)[0]
-        endpoints = {name: _validate_endpoint(endpoint) for name, endpoint in inventory.endpoints.items()}
+        endpoints = {name: validate_endpoint(endpoint) for name, endpoint in inventory.endpoints.items()}
     except (InputError, Invalid) as error:
         hint = f"upgrade Nexus Ops, or deploy again from the project with {HOSTS_FILE}"
         raise RefusedError(
@@ -141,16 +141,12 @@ def _build_cluster(
 
     def reach(host: Host) -> Host:
         endpoint = endpoints.get(host.name) or Endpoint(hostname=host.ssh, port=host.port or 22, user=host.user or "")
-        matches = (h for h in entry_points.hosts if (h.ssh, h.port or 22) == (endpoint.hostname, endpoint.port))
-        if listed := entry if host.name == first.host else next(matches, None):
+        if listed := entry if host.name == first.host else find_listed(entry_points, endpoint):
             return replace(host, ssh=listed.ssh, port=listed.port, user=listed.user, key=None, gateway=None)
         name = host.ssh if _resolves_to(host.ssh, endpoint.hostname) else endpoint.hostname
         return replace(host, ssh=name, port=endpoint.port, user=own_user or endpoint.user or None, key=None)
 
-    known_hosts = StateDirectory(stored.state).ensure() / KNOWN_HOSTS_FILE
-    keys = "".join(f"{line}\n" for line in inventory.host_keys).encode(errors="replace")
-    if not known_hosts.is_file() or known_hosts.read_bytes() != keys:
-        write_atomically(known_hosts, keys)
+    known_hosts = cache_host_keys(stored.state, inventory.host_keys)
     return replace(
         stored,
         hosts=tuple(map(reach, stored.hosts)),
@@ -161,7 +157,21 @@ def _build_cluster(
     )
 
 
-def _validate_endpoint(endpoint: Endpoint) -> Endpoint:
+def find_listed(entry_points: Cluster, endpoint: Endpoint) -> Host | None:
+    """Return the listed host that has the endpoint's address and port."""
+    return next((h for h in entry_points.hosts if (h.ssh, h.port or 22) == (endpoint.hostname, endpoint.port)), None)
+
+
+def cache_host_keys(state: Path, lines: Iterable[str]) -> Path:
+    """Write the known_hosts lines that a manager has sent to the state directory, and return the file."""
+    known_hosts = StateDirectory(state).ensure() / KNOWN_HOSTS_FILE
+    keys = "".join(f"{line}\n" for line in lines).encode(errors="replace")
+    if not known_hosts.is_file() or known_hosts.read_bytes() != keys:
+        write_atomically(known_hosts, keys)
+    return known_hosts
+
+
+def validate_endpoint(endpoint: Endpoint) -> Endpoint:
     """Raise Invalid for values that ssh_config's `%h` and `%r` could turn into a command."""
     user = endpoint.user and validate_user_name(endpoint.user)
     return Endpoint(hostname=validate_ssh_destination(endpoint.hostname), port=validate_port(endpoint.port), user=user)

@@ -10,12 +10,15 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from nexus_agents.protocol.access import DeployKey
 from nexus_agents.protocol.application_record import Commit
+from nexus_agents.protocol.codec import from_data
 
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.model.cluster import majority
 from ...config.model.secrets import Secrets
+from ..workspace.state import ACCESS_FILE
 
 STATE_FILE = "/var/lib/nexus/cluster-state"  # on each manager
 NO_VERSION = "-"
@@ -78,6 +81,11 @@ class ClusterState:
     serial: int = 0
     version: str = NO_VERSION
     ancestors: tuple[str, ...] = ()
+
+    @property
+    def deploy_keys(self) -> dict[str, DeployKey]:
+        """The deploy keys by name."""
+        return from_data(dict[str, DeployKey], self.records.get(ACCESS_FILE, {}))
 
     def includes(self, other: ClusterState) -> bool:
         """Return whether this version is `other`, or descends from it."""

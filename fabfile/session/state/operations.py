@@ -15,6 +15,9 @@ from dataclasses import dataclass, replace
 from itertools import chain
 from secrets import token_hex
 
+from nexus_agents.protocol.access import DeployKey
+from nexus_agents.protocol.codec import to_data
+
 from ...common.errors import HostError, NexusError, RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
@@ -23,7 +26,7 @@ from ...config.model.cluster import Cluster, Host, majority
 from ...config.model.secrets import Secrets
 from ..facts.identity import check_incarnation, check_secrets_current, read_identities
 from ..ssh.fleet import Fleet, shared_remote
-from ..workspace.state import StateDirectory
+from ..workspace.state import ACCESS_FILE, StateDirectory
 from ..workspace.vault.storage import enable_cache
 from ..workspace.vault.store import Vault
 from .cache import DEPLOY_FILES, HISTORY_FILES, cache_state, has_seen_cluster, read_cached_state, read_local_records
@@ -141,7 +144,7 @@ def require_state_present(fleet: Fleet) -> None:
 
     Without a token, Consul would appear to be an empty cluster with no leader.
     """
-    if Vault(fleet.cluster.state).load() is None:
+    if not fleet.cluster.deploy_key and Vault(fleet.cluster.state).load() is None:
         managers = fleet.select(fleet.cluster.hosts_with_role("manager"))
         check_secrets_current(fleet.cluster, read_identities(fleet.probe(managers)[0]), None)
 
@@ -227,7 +230,7 @@ def _local_state(cluster: Cluster) -> ClusterState:
         return replace(cached, secrets=secrets, inventory=None, serial=0, version=NO_VERSION, ancestors=())
     cluster_id = StateDirectory(cluster.state).ensure_cluster_id()
     state = ClusterState(cluster=cluster.name, cluster_id=cluster_id, managers=_manager_names(cluster), secrets=secrets)
-    return _with_records(state, cluster, DEPLOY_FILES)
+    return _with_records(state, cluster, (*DEPLOY_FILES, ACCESS_FILE))
 
 
 def _manager_names(cluster: Cluster) -> tuple[str, ...]:
@@ -316,6 +319,22 @@ def push_history(cluster: Cluster) -> None:
     if read_cached_state(cluster.state):
         with suppress(NexusError, _NoCopiesError):
             _commit(cluster, lambda current: _with_records(current, cluster, HISTORY_FILES))
+
+
+def change_deploy_keys(cluster: Cluster, change: Callable[[Mapping[str, DeployKey]], Mapping[str, DeployKey]]) -> None:
+    """Apply `change` to the keys by name, more than once if another command interferes.
+
+    Raises:
+        RefusedError: No majority of the managers has stored the change.
+    """
+
+    def change_state(current: ClusterState) -> ClusterState:
+        return replace(current, records={**current.records, ACCESS_FILE: to_data(change(current.deploy_keys))})
+
+    try:
+        _commit(cluster, change_state)
+    except _NoCopiesError:
+        raise RefusedError(Refusal.NOT_DEPLOYED, f"cluster {cluster.name} is not deployed", "inv deploy") from None
 
 
 class ClusterVault(Vault):

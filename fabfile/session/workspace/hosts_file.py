@@ -58,10 +58,13 @@ def load_hosts_file(path: str | None, env: Mapping[str, str], cwd: Path) -> tupl
 
 def load_hosts_text(text: str, source: Path, env: Mapping[str, str], cwd: Path) -> tuple[Cluster, tuple[str, ...]]:
     """Like `load_hosts_file`, for the text of a file `source` that need not exist yet."""
-    home = home_directory(env)
+    return parser.parse_inventory(text, source, state_root=find_state_root(source, env, cwd), home=home_directory(env))
+
+
+def find_state_root(source: Path, env: Mapping[str, str], cwd: Path) -> Path:
+    """Return the parent of the state directories for the hosts.yml at `source`."""
     state = env.get("NEXUS_STATE")
-    state_root = _expand_path(state, home, cwd) if state else source.parent / STATE_ROOT
-    return parser.parse_inventory(text, source, state_root=state_root, home=home)
+    return _expand_path(state, home_directory(env), cwd) if state else source.parent / STATE_ROOT
 
 
 def find_hosts_file(path: str | None, env: Mapping[str, str], cwd: Path) -> Path:

@@ -22,6 +22,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from nexus_agents.protocol.access import DeployKey
+from nexus_agents.protocol.codec import try_from_data
+
 from ...common.atomic_write import write_atomically
 from ...common.errors import NexusError, RefusedError
 from ...common.file_lock import lock_file
@@ -32,6 +35,7 @@ from ...common.strict_json import JsonError, parse_json_object
 from ..facts.addresses import HostAddress
 
 SECRETS_FILE, REPLICATED_FILE = "secrets.json", "replicated.json"
+ACCESS_FILE = "access.json"  # the deploy keys, by name
 PULLED_FILE = "pulled.json"  # without a cache: the part of replicated.json that is not secret
 SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, ENCRYPTED_SUFFIX = "snapshots", ".snap", ".age"
 _PULL_HINT = "delete it; the managers have a copy. If they are lost: inv secrets.import FILE"
@@ -42,6 +46,7 @@ RECOVERY_HINTS: Mapping[str, str] = {
     "versions.json": _PULL_HINT,
     "addresses.json": _REGENERATE_HINT,
     "acl.json": _REGENERATE_HINT,
+    ACCESS_FILE: _REGENERATE_HINT,
     "verified.json": _REGENERATE_HINT,
     "maintenance.json": _REGENERATE_HINT,
     "unrecorded.json": "delete it; its records will be missing from inv audit",
@@ -201,6 +206,7 @@ _FIELD_CHECKS: Mapping[str, Callable[[str, Any], str]] = {
     "versions.json": _check_version,
     "addresses.json": _check_addresses,
     "acl.json": lambda key, value: _check_string(value) if key == "digest" else "",
+    ACCESS_FILE: lambda _, value: "" if try_from_data(DeployKey, value) else "must be a deploy key",
     "verified.json": lambda key, value: _check_timestamp(value) if key == "at" else "",
     "maintenance.json": lambda key, value: _check_string(value) if key == "copy" else _check_timestamp(value),
     "unrecorded.json": lambda _, value: _check_object(value),

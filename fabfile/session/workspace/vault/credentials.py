@@ -30,11 +30,11 @@ _BCRYPT_ALPHABET = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01234
 def token_names(host: Host, cluster: Cluster | None = None) -> tuple[str, ...]:
     """Return the names of a host's ACL tokens, as `kind/host`.
 
-    There is one each for the Consul agent, each role's agent and the metrics agent. Managers also get one
+    There is one each for the Consul agent, each role's agent, the metrics agent and the gate. Managers also get one
     each for snapshots and the file service, and workers and load balancers for the router and the delivery agent. The
     `cluster` adds those of its optional features: alerts, DNS records and backups.
     """
-    kinds = ("agent", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics")
+    kinds = ("agent", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics", "gate")
     if host.has_role("worker") or host.has_role("loadbalancer"):
         kinds += ("router", "delivery")
     if host.has_role("manager"):

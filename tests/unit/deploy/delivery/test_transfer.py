@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import count
+from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -36,7 +37,7 @@ WORKERS = tuple(Host(name, name, ("worker",)) for name in ("w1", "w2", "w3"))
 class ScriptedHost:
     """A host whose `fault` is a FetchError, "broken" for corrupt agents, or "dies" after it has received an upload."""
 
-    is_disconnected, seconds_since_failure = False, 0.0
+    is_disconnected, seconds_since_failure, cluster = False, 0.0, SimpleNamespace(deploy_key=None)
 
     def __init__(self, host: Host) -> None:
         self.host, self.fault, self.has_images = host, "", False

@@ -18,6 +18,7 @@ def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
         "consul",
         "nexus-firewall",
         "nexus-firewall-check",
+        "nexus-gate",  # it is root, with all capabilities
         "nexus-mesh",
         "nexus-network",
         "nexus-recover",

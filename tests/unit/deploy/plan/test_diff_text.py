@@ -85,7 +85,7 @@ def test_binary_shows_origin_instead_of_diff() -> None:
 
 def test_summary_counts_files_and_lists_unit_actions() -> None:
     assert summarize_host_plan(diff_host("w1", desired_manifest("w1"), bare_facts())) == (
-        "49 files, start nexus-firewall, start nexus-network, start nexus-mesh, start consul, "
+        "54 files, start nexus-firewall, start nexus-network, start nexus-mesh, start consul, "
         "start nexus-router, start nexus-dns, start nexus-peer, start nexus-worker, start nexus-delivery, "
         "start nexus-metrics, start nexus-standby-receiver, start nexus-standby-barrier"
     )

@@ -1,0 +1,1 @@
+"""Add, list and remove deploy keys."""

@@ -1,0 +1,128 @@
+"""Log in with a deploy key if the managers refuse the project's own user, and learn the cluster from a gate.
+
+The holder has the same files as an operator, so only the hosts can tell which kind of key this machine has.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import as_completed
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from voluptuous import Invalid
+
+from nexus_agents.protocol.access import ACCOUNT, GREET, Greeting, OutlinedHost
+
+from ...common.concurrency import start_in_background
+from ...common.errors import HostError, LoginDeniedError, MultipleErrors
+from ...config.model.cluster import ROLES, BackupDestination, Cluster, Host, KeyLogin
+from ..ssh.fleet import share_remote, shared_remote
+from ..ssh.host_call import CallFailedError, call
+from ..ssh.remote import Remote
+from ..workspace.git import blob_id
+from ..workspace.hosts_file import find_state_root
+from .discovery import cache_host_keys, find_listed, validate_endpoint
+from .model import Endpoint
+
+# In the state root. With it, the gate is tried first, because sshd delays and then refuses a client whose logins fail.
+_MARKER = ".uses-deploy-key"
+_NAME = re.compile(r"[\w-]+", re.ASCII)
+
+
+def log_in_with_key(
+    project: Cluster, env: Mapping[str, str], cwd: Path, *, prefers_key: bool
+) -> tuple[Cluster, list[str]] | None:
+    """Return the cluster as a deploy key reaches it, and warnings. Return None if this machine is to act as an operator.
+
+    Args:
+        project: The content of hosts.yml, or the managers that services.yml lists.
+        prefers_key: Try the gate first if it has accepted this machine before.
+
+    Raises:
+        MultipleErrors: sshd has accepted a deploy key, but no gate has.
+    """
+    root = find_state_root(project.source, env, cwd)
+    marker = root / _MARKER
+    if not (prefers_key and marker.exists()) and not is_operator_denied(project):
+        if marker.exists():
+            marker.unlink()
+        return None
+    as_key = replace(project, hosts=tuple(replace(host, user=ACCOUNT) for host in project.hosts), deploy_key=KeyLogin())
+    remotes, refusals = [Remote(as_key, host) for host in as_key.hosts_with_role("manager")], list[HostError]()
+    for remote, answer in _answers(remotes, lambda remote: call(remote, GREET, None)):
+        if isinstance(answer, Greeting):
+            cluster = _build_cluster(as_key, remote.host, answer, root)
+            for each in remotes:  # reuse the connections
+                each.host = next((h for h in cluster.hosts if (h.ssh, h.port) == (each.host.ssh, each.host.port)), each.host)
+                each.cluster = cluster
+                share_remote(each)
+            marker.touch()
+            is_edited = project.has_hosts_file and blob_id(project.text) != answer.cluster.text_id
+            return cluster, [f"{project.source.name} differs from the deployed one; only an operator applies it"] * is_edited
+        refusals += [answer] if isinstance(answer, CallFailedError) else []
+    for remote in remotes:
+        remote.close()
+    if refusals and is_operator_denied(project):
+        raise MultipleErrors(refusals)
+    return None
+
+
+def is_operator_denied(project: Cluster) -> bool:
+    """Return whether the first manager that responds refuses the project's user. The command then uses the connections."""
+
+    def log_in(remote: Remote) -> str:
+        return str(remote.connection.user)
+
+    for _, answer in _answers([shared_remote(project, host) for host in project.hosts_with_role("manager")], log_in):
+        if isinstance(answer, str | LoginDeniedError):
+            return answer == ACCOUNT or isinstance(answer, LoginDeniedError)
+    return False
+
+
+def _answers[T](remotes: Sequence[Remote], work: Callable[[Remote], T]) -> Iterator[tuple[Remote, T | HostError]]:
+    """Yield each result or error as it arrives. Work that the caller does not wait for ends in the background."""
+    futures = {start_in_background(partial(work, remote)): remote for remote in remotes}
+    for future in as_completed(futures):
+        try:
+            yield futures[future], future.result()
+        except HostError as error:
+            yield futures[future], error
+
+
+def _build_cluster(project: Cluster, entry: Host, greeting: Greeting, state_root: Path) -> Cluster:
+    """Return the outlined cluster with this machine's SSH settings. `entry` is the manager that has sent the greeting."""
+    outline = greeting.cluster
+
+    def reach(name: str, outlined: OutlinedHost) -> Host:
+        endpoint = validate_endpoint(Endpoint(hostname=outlined.hostname, port=outlined.port, user=""))
+        named = next((host for host in project.hosts if project.has_hosts_file and host.name == name), None)
+        own = entry if name == greeting.host else named or find_listed(project, endpoint)
+        login = own or Host(name, endpoint.hostname, (), endpoint.port, ACCOUNT, entry.key)
+        roles = tuple(role for role in ROLES if role in outlined.roles)
+        return replace(login, name=name, roles=roles, advertise=outlined.advertise, public=outlined.public)
+
+    try:
+        if not all(map(_NAME.fullmatch, (outline.name, *outline.hosts))):
+            raise Invalid("a name is invalid")
+        hosts = tuple(reach(name, outlined) for name, outlined in outline.hosts.items())
+    except Invalid as error:
+        raise HostError(entry.name, f"the cluster's inventory is invalid: {error}", "upgrade Nexus Ops") from None
+    state = state_root / f"{outline.name}.deploy-key"  # apart from an operator's, which may have secrets
+    known_hosts = (*project.ssh.fallback_known_hosts, cache_host_keys(state, outline.host_keys))
+    return Cluster(
+        outline.name,
+        hosts,
+        project.source,
+        state,
+        outline.datacenter,
+        ssh=replace(project.ssh, fallback_known_hosts=known_hosts),
+        internal_ca=outline.has_private_ca or None,
+        trusted_proxies=outline.trusted_proxies,
+        network_range=outline.network,
+        backups=dict.fromkeys(outline.repositories, BackupDestination()),
+        has_hosts_file=False,
+        deploy_key=KeyLogin(greeting.key, greeting.app, outline.subnets),
+    )
