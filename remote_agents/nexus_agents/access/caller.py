@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from ..common import runtime
 from ..common.consul import Consul, ConsulError, read_prefixes
 from ..protocol import keys
 from ..protocol.access import DeployKey, KeyList, Offer, Refused, Scope, ServiceScope
 from ..protocol.delivery import Artifact, ArtifactKind
 from ..protocol.images import full_repository
 from ..protocol.view import KvView
+
+_ELECTION_SECONDS, _RETRY_SECONDS = 20.0, 0.25  # the loss of Raft's leader must not fail a deploy
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +77,15 @@ def read_with_keys(consul: Consul, *prefixes: str) -> KvView:
 
     A host that was down during a removal still has the key in its authorized_keys, so only this list counts.
     """
-    try:
-        return read_prefixes(consul, keys.DEPLOY_KEYS, *prefixes, consistent=True)
-    except ConsulError as error:
-        raise Refused("this host cannot confirm deploy keys, because Consul has no leader or does not respond") from error
+    deadline = runtime.now() + _ELECTION_SECONDS
+    while True:
+        try:
+            return read_prefixes(consul, keys.DEPLOY_KEYS, *prefixes, consistent=True)
+        except ConsulError as error:
+            if runtime.now() > deadline:
+                message = "this host cannot confirm deploy keys, because Consul has no leader or does not respond"
+                raise Refused(message) from error
+        runtime.sleep(_RETRY_SECONDS)
 
 
 def find_key(values: KvView, login: str) -> DeployKey:

@@ -89,10 +89,10 @@ def test_refusal_names_each_change_that_needs_an_operator(holder: Repository, se
     holder.commit({"services.yml": shop_definition(**changes)})
     refusal = holder.refusal("deploy", "--yes")
     for change in (
-        "memory of shop_web",
-        "the routes of shop_web",
-        "shop_edge, which has network: host",
-        "shop_db, which is a",
+        "change memory, domain of shop_web",
+        "change the routes of shop_web",
+        "change shop_edge, which has network: host",
+        "change shop_db, which is a database",
     ):
         assert change in refusal
     holder.commit({"services.yml": shop_definition(more={"command": ["sleep", "1d"]})})
@@ -105,23 +105,25 @@ def test_key_works_without_a_manager_and_its_removal_reaches_that_host(
     holder: Repository, operator: Repository, services_lab: Lab, tmp_path: Path
 ) -> None:
     lab, leaving = services_lab, add_holder(operator, "contractor", tmp_path / "shop")
-    power_on = power_off(lab, "m2")
+    lost = lab.status()["raft_leader"]
+    power_on = power_off(lab, lost)
     try:
         holder.commit(version("five"))
         holder.inv_ok("deploy", "--yes")
         assert page("site.shop.lab.test") == "five"
-        with Gate(leaving).open_relay() as relay, Gate(holder).open_relay() as other:
+        alive = "m2" if lost == "m1" else "m1"
+        with Gate(leaving, alive).open_relay() as relay, Gate(holder, alive).open_relay() as other:
             relay.lock("shop")
-            assert "m2" in operator.inv_ok("access.remove", "contractor")
+            assert "its gate refuses the key" in operator.inv_ok("access.remove", "contractor")
             assert relay.process.wait(10)
             other.request("PUT", f"/v1/session/destroy/{other.lock('shop')}")  # the other key's session continues
     finally:
         power_on()
     lab.wait_healthy()
-    stale = Gate(leaving, "m2").run("greet")
+    stale = Gate(leaving, lost).run("greet")
     assert (stale.returncode, stale.stderr) == (77, b"this deploy key has been removed\n")
-    assert "deploy keys on m2: ci" in lab.deploy()
-    assert b"Permission denied" in Gate(leaving, "m2").run("greet").stderr
+    assert f"deploy keys on {lost}: ci" in lab.deploy()
+    assert b"Permission denied" in Gate(leaving, lost).run("greet").stderr
 
 
 def test_key_reaches_a_new_host(holder: Repository, services_lab: Lab) -> None:
@@ -137,15 +139,15 @@ def test_key_reaches_a_new_host(holder: Repository, services_lab: Lab) -> None:
 
 
 def test_snapshot_revives_no_key_and_the_last_removal_leaves_nothing(
-    holder: Repository, operator: Repository, services_lab: Lab
+    holder: Repository, operator: Repository, services_lab: Lab, tmp_path: Path
 ) -> None:
     lab = services_lab
-    lab.inv_ok("snapshot.save")
+    lab.inv_ok("snapshot.save", snapshot := str(tmp_path / "snapshot"))
     authorized = lab.run("m3", f"cat {AUTHORIZED_KEYS}")
     second = add_holder(operator, "second", holder.directory.with_name("second"))
     operator.inv_ok("access.remove", "ci")
     lab.run("m3", f"cat >>{AUTHORIZED_KEYS}", stdin=authorized)  # as on a host that has missed the removal
-    lab.inv_ok("snapshot.restore", "latest", "--yes", timeout=300)
+    lab.inv_ok("snapshot.restore", snapshot, "--yes", timeout=300)
     assert (Gate(holder, "m3").run("greet").returncode, Gate(second, "m3").run("greet").returncode) == (77, 0)
     operator.inv_ok("access.remove", "second")
     eventually(lambda: not any(lab.run(host, _TRACES) for host in HOSTS))
