@@ -46,6 +46,11 @@ def load_shell_script(name: str) -> str:
     return _PLACEHOLDER.sub(_included_text, _source(name))
 
 
+def load_python_program(name: str) -> str:
+    """Return the text of a program that is installed on the hosts as it is."""
+    return (PROGRAMS / f"{name}.py").read_text(encoding="utf-8")
+
+
 def _source(name: str) -> str:
     parts = SCRIPTS_DIR / name
     if parts.is_dir():

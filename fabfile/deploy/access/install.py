@@ -44,12 +44,6 @@ _PUBLISH_TIMEOUT = 10.0  # seconds for which other commands may keep getting in 
 _GRANTS = (keys.KEY_SCOPES, keys.KEY_OFFERS, keys.KEY_RECEIPTS)  # their last name is the application
 
 
-def known_keys(cluster: Cluster) -> dict[str, DeployKey]:
-    """Return the keys by name, as of the last time that this command read the managers' state."""
-    state = read_cached_state(cluster.state)
-    return state.deploy_keys if state else {}
-
-
 def outline_cluster(cluster: Cluster, state: ClusterState) -> ClusterOutline | None:
     """Return what keys may know of the deployed hosts.yml, or None if none is stored. Raises InputError if it is invalid."""
     if (inventory := state.inventory) is None:

@@ -16,6 +16,7 @@ from ...config.model.service import Published, Service, Services
 from ...config.services.shared_releases import shares_code
 from ...session.context import Session
 from ...session.facts.model import Facts
+from ...session.state.operations import known_keys
 from ...storage.postgres.server_scripts import with_server_scripts
 from .build_sources import build_and_pack_sources
 from .file_contents import with_published_digests, with_secret_digests
@@ -82,7 +83,8 @@ def build_application(
     resolved = as_resolved(
         with_secret_digests(linked, secrets) if has_secrets else with_published_digests(linked, published)
     )
-    final = with_rolled_back_versions(resolved, published)
+    logins = [key.login for key in known_keys(session.cluster).values()] if has_secrets else None
+    final = with_rolled_back_versions(resolved, published, logins)
     build = ApplicationBuild(final, images, _find_unresolved_tags(session, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
     return build.with_build_digests({name: digests for spec in specs for name, digests in spec.build_digests.items()})

@@ -78,12 +78,18 @@ def with_source_digests(
     )
 
 
-def with_rolled_back_versions(services: ResolvedServices, published: Published) -> ResolvedServices:
-    """Keep each rolled-back service at its previous version while services.yml still specifies the reverted one."""
+def with_rolled_back_versions(
+    services: ResolvedServices, published: Published, logins: Collection[str] | None = None
+) -> ResolvedServices:
+    """Keep each rolled-back service at its previous version while services.yml still specifies the reverted one.
+
+    Args:
+        logins: Those of the existing deploy keys, if they are known. The rollback of any other key does not last.
+    """
 
     def apply_rollback(service: ResolvedService) -> ResolvedService:
         spec = published.services.get(service.name)
-        if not (spec and spec.rolled_back_from):
+        if not (spec and spec.rolled_back_from) or (logins is not None and spec.rolled_back_from.key not in ("", *logins)):
             return service
         described = version_digest(spec) if _keeps_digest(service, spec) else spec.rolled_back_from.version
         return replace(service, rollback_spec=spec) if described == version_digest(service.spec()) else service

@@ -6,7 +6,7 @@ import json
 
 from nexus_agents.protocol.access import ACCOUNT_SHELL
 
-from ...common.scripts import PROGRAMS
+from ...common.scripts import load_python_program
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
@@ -20,7 +20,7 @@ def gate_manifest(cluster: Cluster, host: Host, secrets: Secrets) -> Manifest:
     files = (
         text_file(GATE_SETTINGS_FILE, json.dumps(settings, indent=1, sort_keys=True) + "\n"),
         text_file(GATE_TOKEN_FILE, secrets.tokens[f"gate/{host.name}"].secret + "\n", "0600"),
-        text_file(ACCOUNT_SHELL, (PROGRAMS / "gate_shell.py").read_text(), "0755"),
+        text_file(ACCOUNT_SHELL, load_python_program("gate_shell"), "0755"),
         *(text_file(SYSTEMD_DIRECTORY + unit, render_template(f"systemd/{unit}.j2", cluster)) for unit in GATE_UNITS),
     )
     return Manifest(files=files)

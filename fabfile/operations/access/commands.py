@@ -19,7 +19,6 @@ from ...common.operator_name import operator_name
 from ...common.refusals import Refusal
 from ...common.text import decode_text
 from ...config.yaml.schema import with_suggestion
-from ...deploy.access.install import known_keys
 from ...deploy.publish import fetch_application
 from ...session.console.audit_hooks import record_change_start
 from ...session.console.command import command
@@ -27,7 +26,7 @@ from ...session.console.inputs import load_inventory
 from ...session.console.names import project_app
 from ...session.console.output import print_errors, print_json, print_message, print_table, print_warnings
 from ...session.context import Session
-from ...session.state.operations import require_current_state, require_state_present
+from ...session.state.operations import known_keys, require_current_state, require_state_present
 from . import operations
 from .public_keys import MAX_FILE_BYTES, key_fingerprint, parse_public_key
 

@@ -9,7 +9,6 @@ from invoke.context import Context
 from ...common.formatting import format_bytes, pluralize
 from ...config.model.application import ApplicationState, list_applications
 from ...config.services.environments import NAME_VARIABLE
-from ...deploy.access.install import known_keys
 from ...health.queries import fetch_services_health
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory
@@ -18,7 +17,7 @@ from ...session.console.output import confirm_by_name, print_json, print_message
 from ...session.consul_client.published_services import fetch_published_services
 from ...session.context import Session
 from ...session.state.inventory import require_deployed_hosts
-from ...session.state.operations import require_state_present
+from ...session.state.operations import known_keys, require_state_present
 from ...storage.volumes.risk_review import review_risks
 from ..access.operations import remove_keys
 from . import operations

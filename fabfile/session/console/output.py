@@ -28,7 +28,7 @@ program_name = "inv"  # cli.program sets this to "nexus" in an installed copy
 _SUGGESTED_COMMAND = re.compile(
     r"(?<![\w./-])(\./)?inv (?=(--help|--list|add-worker|alerts|app|audit|bench|chaos|consul|dashboard|demo|deploy|destroy"
     r"|consul-ui|detect|docs|doctor|events|host|init|lab|logs|metrics|outdated|pause|plan|postgres|resume|secrets|service"
-    r"|recover|snapshot|status|takeover|test|trust|unlock|upgrade|verify|volume)(?![\w-]))"
+    r"|access|recover|snapshot|status|takeover|test|trust|unlock|upgrade|verify|volume)(?![\w-]))"
 )
 environment = ""  # the running command's --env
 # Without --env, these would act on the application itself, which is usually production.

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 from nexus_agents.protocol.access import HostSummary
 
 from .manifest import Manifest
@@ -11,7 +9,7 @@ from .model import Facts, FileFact, UnitFact
 from .paths import AGENT_ZIPAPP, IDENTITY_FILE
 
 
-def facts_from_summary(summary: HostSummary, app: str) -> Facts:
+def facts_from_summary(summary: HostSummary, app: str, now: float) -> Facts:
     """Return the facts that the application flow uses. Those that only the cluster flow needs are empty."""
     return Facts(
         machine=summary.machine,
@@ -24,7 +22,7 @@ def facts_from_summary(summary: HostSummary, app: str) -> Facts:
         disk_kb=0,
         python=(),
         systemd=0,
-        now=time.time(),
+        now=now,
         boot_id="",
         addresses=summary.addresses,
         default_device=None,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import resource
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
@@ -193,7 +194,7 @@ def probe_host(remote: Remote, previous: bool = False) -> Facts:
     if key := remote.cluster.deploy_key:
         summary = call(remote, SUMMARIZE, None)
         remote.accept_identity(summary.identity.encode())
-        return facts_from_summary(summary, key.app)
+        return facts_from_summary(summary, key.app, time.time())
     options = ["--previous"] if previous else []
     arguments = ["", ",".join(PROBED_UNITS), *options, *MANAGED_PATHS]
     # The probe returns the identity file, which saves the round trip of a separate format check.

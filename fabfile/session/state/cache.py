@@ -34,6 +34,7 @@ from .model import ClusterState, DeployedInventory, with_local_records, with_loc
 DEPLOY_FILES = ("versions.json", "addresses.json", "acl.json", "maintenance.json")
 HISTORY_FILES = ("maintenance.json", "verified.json")
 _SHARED_FILES = sorted({*DEPLOY_FILES, *HISTORY_FILES, ACCESS_FILE})
+_FORMAT_WITH_KEYS = CLUSTER_FORMAT + 1  # a release without deploy keys refuses it, instead of writing it back without them
 _VERSION = re.compile(r"[0-9a-f]{16}")
 _ID = re.compile(r"[0-9a-f]{16}(-[0-9a-f]{8})?")
 
@@ -42,7 +43,12 @@ def serialize_state(state: ClusterState) -> bytes:
     """Return the state as one line of JSON."""
     records = {name: state.records.get(name, {}) for name in _SHARED_FILES}
     data = {**asdict(replace(state, inventory=None)), "inventory": state.inventory and to_data(state.inventory)}
-    return json.dumps({"format": CLUSTER_FORMAT, **data, "records": records}).encode() + b"\n"
+    return (
+        json.dumps(
+            {"format": _FORMAT_WITH_KEYS if records[ACCESS_FILE] else CLUSTER_FORMAT, **data, "records": records}
+        ).encode()
+        + b"\n"
+    )
 
 
 def parse_state(content: bytes, origin: str) -> ClusterState | None:
@@ -53,8 +59,8 @@ def parse_state(content: bytes, origin: str) -> ClusterState | None:
     """
     try:
         data = parse_json_object(content)
-        if data["format"] <= CLUSTER_FORMAT:
-            return _build_state(data) if data["format"] == CLUSTER_FORMAT else None
+        if data["format"] <= _FORMAT_WITH_KEYS:
+            return _build_state(data) if data["format"] >= CLUSTER_FORMAT else None
     except UnknownFieldError:
         pass
     except ValueError, KeyError, TypeError, NexusError:

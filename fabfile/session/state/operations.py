@@ -321,6 +321,12 @@ def push_history(cluster: Cluster) -> None:
             _commit(cluster, lambda current: _with_records(current, cluster, HISTORY_FILES))
 
 
+def known_keys(cluster: Cluster) -> dict[str, DeployKey]:
+    """Return the keys by name, as of the last time that this command read the managers' state."""
+    state = read_cached_state(cluster.state)
+    return state.deploy_keys if state else {}
+
+
 def change_deploy_keys(cluster: Cluster, change: Callable[[Mapping[str, DeployKey]], Mapping[str, DeployKey]]) -> None:
     """Apply `change` to the keys by name, more than once if another command interferes.
 

@@ -46,10 +46,12 @@ from .caller import Caller
 from .limits import MAX_UPLOAD_BYTES, reserved_bytes
 from .programs import agents_command, become, call_sent_handler, run_script
 
-_IMAGE = re.compile(r"\w[\w./:@-]{0,511}", re.ASCII)
+# Docker's client puts the name into a URL, in which `/..` would lead to another object.
+_IMAGE = re.compile(r"(?!.*\.\.)\w[\w./:-]{0,439}(@sha256:[0-9a-f]{64})?", re.ASCII)
 _RETAINED_SOURCE = re.compile(r"(source|static)/[\w-]+/[0-9a-f]+", re.ASCII)
 _IMAGE_RECORDS = ROOT / "var/lib/nexus-worker/images"  # see images.sh
 _MAX_GRANT_FILES = 500  # they are in /run, and each lasts for two hours
+_CLOCK_TOLERANCE = 5.0  # seconds between two hosts
 _MAX_GRANTS = 4  # in one request
 
 
@@ -284,13 +286,20 @@ def confirm_uploads(caller: Caller, _: None) -> int:
     return 0
 
 
+def _is_newer(path: Path, caller: Caller) -> bool:
+    """Return whether a version has arrived after the scope was written, so that an operator may have published it since."""
+    return path.stat().st_ctime > caller.scope.at - _CLOCK_TOLERANCE
+
+
 def prune_images(caller: Caller, request: Retained) -> int:
     """Remove the unneeded images in the repositories that only changeable services use."""
     services = caller.scope.services.values()
     prunable = {name for service in services for name in service.repositories}
     prunable -= {name for service in services if not service.is_changeable for name in service.repositories}
-    managed = (path.name.replace("+", "/") for path in _IMAGE_RECORDS.glob("*"))
-    retained = {image for image in managed if full_repository(image) not in prunable}
+    managed = {path.name.replace("+", "/"): path for path in _IMAGE_RECORDS.glob("*")}
+    retained = {
+        image for image, path in managed.items() if full_repository(image) not in prunable or _is_newer(path, caller)
+    }
     retained |= {image for image in request.retained if _IMAGE.fullmatch(image) and full_repository(image) in prunable}
     return run_script("images", "prune", caller.app, *sorted({*retained, *caller.scope.retained_images})).returncode
 
@@ -298,7 +307,11 @@ def prune_images(caller: Caller, request: Retained) -> int:
 def prune_sources(caller: Caller, request: Retained) -> int:
     """Remove the unneeded sources and static files of the changeable services."""
     changeable = {name for name, service in caller.scope.services.items() if service.is_changeable}
-    retained = {f"{kind}/{name}" for kind, name in list_own_sources(caller.app) if name.partition("/")[0] not in changeable}
+    retained = {
+        f"{kind}/{name}"
+        for kind, name in list_own_sources(caller.app)
+        if name.partition("/")[0] not in changeable or _is_newer(ROOT / SOURCE_DIRECTORIES[kind] / name, caller)
+    }
     retained |= {f"{artifact.kind}/{artifact.name}" for artifact in caller.scope.artifacts}
     retained.update(filter(_RETAINED_SOURCE.fullmatch, request.retained))
     return run_script("prune-sources", caller.app, *sorted(retained)).returncode

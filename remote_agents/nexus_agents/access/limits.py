@@ -7,8 +7,8 @@ MAX_OFFERS, OFFER_PERIOD = 60, 3600  # for each application, in seconds
 MAX_CHANGES, CHANGE_PERIOD = 60, 600  # for each key, in seconds
 MAX_AUDIT_RECORDS = 100  # of each key, so that one key cannot displace the operators' records
 MAX_SESSIONS = 8  # of each key, in Consul
-# All applications share one value for their specs, which a key must not fill.
-MAX_APPLICATION_BYTES, MAX_TOTAL_BYTES = 64 << 10, 256 << 10
+# All applications share one value for their specs, and one for each worker's instances, which a key must not fill.
+MAX_APPLICATION_BYTES, MAX_TOTAL_BYTES, MAX_ASSIGNED_BYTES = 64 << 10, 256 << 10, 96 << 10
 MAX_RECORD_BYTES = 32 << 10
 
 

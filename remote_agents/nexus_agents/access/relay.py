@@ -51,12 +51,12 @@ class Response:
 
 def greet(caller: Caller, _: None) -> int:
     """Bring the application's scope up to date, and print the `Greeting`. Only a manager's token allows this."""
-    values = read_with_keys(caller.consul, keys.CLUSTER_OUTLINE, keys.KEY_GRANTS, *SCOPE_INPUTS)
+    values = read_with_keys(caller.consul, keys.CLUSTER_OUTLINE, *SCOPE_INPUTS)
     if (outline := values.get(keys.CLUSTER_OUTLINE)) is None:
         raise Refused("this host is not a manager, or an operator has yet to run inv deploy --hosts all")
-    scope = to_data(build_scope(KvView(visible_entries(values, find_own(caller.app, values))), values))
-    if scope != values.data(key := keys.KEY_SCOPES.of(caller.app)):
-        caller.consul.put(f"/v1/kv/{key}", scope)
+    scope = build_scope(KvView(visible_entries(values, find_own(caller.app, values))), values)
+    if encode(scope) != encode(replace(caller.scope, at=0.0)):
+        caller.consul.put(f"/v1/kv/{keys.KEY_SCOPES.of(caller.app)}", to_data(replace(scope, at=runtime.wall_time())))
     print(encode(Greeting(key=caller.key.name, app=caller.app, host=caller.host, cluster=outline)).decode())
     return 0
 

@@ -179,7 +179,15 @@ def _accepted_specs(catalog: Catalog, value: object) -> dict[str, ServiceSpec]:
         raise Refused(
             f"an operator is needed to make the application's specs larger than {limits.MAX_APPLICATION_BYTES >> 10} KiB"
         )
+    if _assigned_bytes(specs) > max(limits.MAX_ASSIGNED_BYTES, _assigned_bytes(catalog.desired)):
+        size = f"{limits.MAX_ASSIGNED_BYTES >> 10} KiB"
+        raise Refused(f"an operator is needed to make the variables and commands of all instances larger than {size}")
     return specs
+
+
+def _assigned_bytes(specs: Mapping[str, ServiceSpec]) -> int:
+    """Return the most that a key's text can occupy in a worker's assignment. An update adds one instance."""
+    return sum(len(encode([s.env, s.command, s.release])) * (max(s.replicas.max, 1) + 1) for s in specs.values())
 
 
 def _offer(decision: Decision, state: State, app: str, write: Write) -> None:
@@ -205,7 +213,7 @@ def _publish(decision: Decision, state: State, *writes: Write | None) -> None:
         _accepted_specs(catalog, desired.value),
         known_versions(catalog.versions),
     )
-    changed = {name: spec for name, spec in specs.items() if spec != catalog.desired[name]}
+    changed = {name: _signed(spec, state.key) for name, spec in specs.items() if spec != catalog.desired[name]}
     stored = state.everything.data(keys.DESIRED_SERVICES)
     merged = {**stored, "services": {**stored["services"], **to_data(changed)}}
     table = _with_static_files(state, specs, routes)
@@ -225,6 +233,11 @@ def _publish(decision: Decision, state: State, *writes: Write | None) -> None:
     )
     _put_record(decision, state, record.value if record else state.own.data(keys.APPLICATIONS.of(app)), is_new)
     decision.changes += (_describe(catalog.desired[name], spec) for name, spec in changed.items())
+
+
+def _signed(spec: ServiceSpec, key: DeployKey) -> ServiceSpec:
+    """Name the key in the marker of a rollback, so that an operator's deploy replaces its code once it has been removed."""
+    return replace(spec, rolled_back_from=spec.rolled_back_from and replace(spec.rolled_back_from, key=key.login))
 
 
 def _describe(old: ServiceSpec, new: ServiceSpec) -> str:

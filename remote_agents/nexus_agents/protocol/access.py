@@ -167,14 +167,16 @@ class ServiceScope:
 class Scope:
     """An application as the gates of workers and load balancers see it, whose tokens cannot read the specs.
 
-    A manager's gate writes it to `keys.KEY_SCOPES` at the start of each command.
+    A manager's gate updates it in `keys.KEY_SCOPES` at the start of each command. A client can skip that step.
 
     Attributes:
+        at: The Unix time at which it was written.
         artifacts: Those of its current and earlier versions.
         retained_images: The images in its repositories that any application needs.
         archives: The destinations of each volume with a continuous backup.
     """
 
+    at: float = 0.0
     services: Mapping[str, ServiceScope] = field(default_factory=dict)
     artifacts: tuple[Artifact, ...] = ()
     retained_images: tuple[str, ...] = ()

@@ -183,9 +183,10 @@ class ContainerOptions(Extensible):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolledBackVersion(Extensible):
-    """The version that services.yml described when the operator rolled it back."""
+    """The version that services.yml described when it was rolled back. `key` is the login of a deploy key that did so."""
 
     version: str
+    key: str = field(default="", metadata=OPTIONAL)
     image: str | None = field(default=None, metadata=OPTIONAL)
     image_ids: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)
 

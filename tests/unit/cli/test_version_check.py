@@ -41,6 +41,8 @@ alerts: {webhook: {url: 'https://alerts.example.org/'}}
 """
 
 CHANGING = (
+    "access.add ci ci.pub",
+    "access.remove ci",
     "alerts.silence --for 5m",
     "alerts.test",
     "app.remove shop",
@@ -94,7 +96,8 @@ EXEMPT = """
     consul consul-ui host.exec host.shell postgres.psql service.exec service.forward
 """
 CHANGE_NO_CLUSTER = """
-    alerts.list app.list audit chaos.list chaos.report dashboard detect events host.keys host.logs init lab.down lab.status
+    access.list alerts.list app.list audit chaos.list chaos.report dashboard detect events host.keys host.logs init
+    lab.down lab.status
     lab.up logs metrics outdated plan secrets.export secrets.list service.import service.keys service.list service.logs
     snapshot.get snapshot.list snapshot.save status verify volume.backups volume.download volume.key volume.list
 """
@@ -109,6 +112,8 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
 
     (tmp_path / "hosts.yml").write_text(HOSTS)
     (tmp_path / "services.yml").write_text("services: {web: {command: [sleep, infinity]}}\n")
+    (tmp_path / "ci.pub").write_text("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI" + "A" * 43)
+    monkeypatch.setattr("fabfile.operations.access.commands.require_state_present", lambda _: None)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "state"))
     monkeypatch.setattr(Remote, "open", refuse_connection)

@@ -55,7 +55,12 @@ class FakeConsul:
 
 
 def fake_remote(host: Host) -> SimpleNamespace:
-    return SimpleNamespace(host=host, tokens=HostTokens(host), run=lambda *_, **__: CommandResult(1, b"", ""))
+    return SimpleNamespace(
+        cluster=SimpleNamespace(deploy_key=None),
+        host=host,
+        tokens=HostTokens(host),
+        run=lambda *_, **__: CommandResult(1, b"", ""),
+    )
 
 
 def run_checks(*reachable: str) -> dict[str, CheckResult]:

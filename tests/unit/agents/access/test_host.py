@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import time
+from types import SimpleNamespace
+from unittest.mock import Mock
+
 import pytest
 
-from nexus_agents.access import journal, sshd
+from nexus_agents.access import artifacts, journal, sshd
 from nexus_agents.access.account import Process, processes_to_end
 from nexus_agents.access.calls import RULES
 from nexus_agents.access.source_upload import check_manifest
-from nexus_agents.protocol.access import ACCOUNT_SHELL, GATE_PROGRAMS, GATE_SCRIPTS, Refused
+from nexus_agents.protocol.access import ACCOUNT_SHELL, GATE_PROGRAMS, GATE_SCRIPTS, Refused, Scope, ServiceScope
+from nexus_agents.protocol.call_messages import ImageName, Retained
 from nexus_agents.protocol.call_rows import Call, Shell
 from nexus_agents.protocol.source_manifest import FILE, LINK, Entry, encode_manifest
 
@@ -74,3 +79,20 @@ def test_zipapp_has_each_program_that_an_operator_would_send():
     rows = [rule.row for rule in RULES]
     assert {row.module for row in rows if isinstance(row, Call) and row.sent} == {*GATE_PROGRAMS}
     assert {row.usage.split()[0] for row in rows if isinstance(row, Shell) and not row.command} == {*GATE_SCRIPTS}
+
+
+@pytest.mark.parametrize("rest", ["@/../../containers/other", ":1/../../other", "@other"])
+def test_name_of_an_image_leads_to_no_other_object(rest):
+    with pytest.raises(Refused, match="is invalid"):
+        artifacts.inspect_image(Mock(), ImageName(f"ghcr.io/me/web{rest}"))
+
+
+@pytest.mark.parametrize(("age", "retained"), [(3600, ["source/shop_api/aa"]), (-3600, [])])
+def test_prune_retains_what_has_arrived_since_the_scope_was_written(tmp_path, monkeypatch, age, retained):
+    (directory := tmp_path / "var/lib/nexus-releases/shop_api/aa").mkdir(parents=True)
+    directory.with_name(".app").write_text("shop")
+    monkeypatch.setattr(artifacts, "ROOT", tmp_path)
+    monkeypatch.setattr(artifacts, "run_script", run := Mock())
+    scope = Scope(at=time.time() - age, services={"shop_api": ServiceScope(is_changeable=True)})
+    artifacts.prune_sources(SimpleNamespace(app="shop", scope=scope), Retained("shop", []))
+    run.assert_called_once_with("prune-sources", "shop", *retained)

@@ -19,6 +19,7 @@ from nexus_agents.protocol.application_record import ApplicationRecord
 from nexus_agents.protocol.codec import encode, from_data, to_data
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.versions import as_rolled_back
 from nexus_agents.protocol.view import KvEntry, KvView
 
 KEY = DeployKey(name="ci", app="shop", public_key="ssh-ed25519 AAAA")
@@ -34,7 +35,7 @@ SPECS = {
     each.name: each
     for each in (
         spec("shop_web", image="ghcr.io/me/web:1", secrets={"TOKEN": "TOKEN"}),
-        spec("shop_api", command=["./api"], source_sha256="a" * 64),
+        spec("shop_api", command=["./api"], replicas={"min": 5, "max": 5}, source_sha256="a" * 64),
         spec("shop_agent", image="agent:1", volumes=[{"source": "/var/run/docker.sock", "target": "/sock"}]),
         spec("shop_db", image="postgres:17", engine="postgres"),
         spec("blog_web", image="ghcr.io/me/blog:1", env={"HIDDEN": "x"}),
@@ -103,7 +104,8 @@ def test_new_code_is_published(name, changes):
         ("shop_api", {"env": {"A": "b\rUser=root"}}, "invalid variable"),
         ("shop_api", {"source_sha256": UNKNOWN}, "no host has confirmed"),
         ("shop_api", {"source_sha256": "../blog_web/1"}, "not named after its content"),
-        ("shop_api", {"env": {"A": "x" * limits.MAX_APPLICATION_BYTES}}, "larger than"),
+        ("shop_api", {"env": {"A": "x" * limits.MAX_APPLICATION_BYTES}}, "specs larger than"),
+        ("shop_api", {"env": {"A": "x" * 20_000}}, "of all instances larger than"),
         ("shop_agent", {"image": "agent:2"}, "host path"),
         ("shop_db", {"image": "postgres:17.1"}, "is a database"),
     ],
@@ -111,6 +113,15 @@ def test_new_code_is_published(name, changes):
 def test_other_changes_are_refused(name, changes, reason):
     with pytest.raises((Refused, ValueError), match=reason):
         publish(name, **changes)
+
+
+def test_rollback_names_its_key(monkeypatch):
+    previous = spec("shop_web", image="ghcr.io/me/web:holder", secrets={"TOKEN": "TOKEN"})
+    monkeypatch.setitem(STORED, keys.PREVIOUS_VERSIONS.of("shop_web"), previous)
+    rolled_back = replace(previous, rolled_back_from=as_rolled_back(OWN["shop_web"]))
+    write = Write(keys.DESIRED_SERVICES, to_data(DesiredServices(services=OWN | {"shop_web": rolled_back})))
+    stored = stored_by(decide([write], state()))[keys.DESIRED_SERVICES]["services"]["shop_web"]
+    assert stored["rolled_back_from"]["key"] == KEY.login
 
 
 def test_publication_needs_the_lock_and_the_current_index():

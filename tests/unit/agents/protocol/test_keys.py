@@ -52,8 +52,8 @@ def test_reader_chooses_the_meaning_of_a_corrupt_value() -> None:
 
 
 def test_only_the_view_decodes_stored_values() -> None:
-    """Only the two clients handle Consul's encoding, and no caller pairs a type with a key."""
+    """Only the two clients and the gate's relay handle Consul's encoding, and no caller pairs a type with a key."""
     by_hand = re.compile(r'(decode|from_data|valid_entries)\(.*(\bkeys\.|\.raw\b|\.data\()|b64decode\(.*"Value"')
     sources = (path for top in ("fabfile", "remote_agents/nexus_agents") for path in (RESOURCES_DIR / top).rglob("*.py"))
     users = {path.name for path in sources if by_hand.search(path.read_text())}
-    assert users == {"consul.py", "kv.py"}
+    assert users == {"consul.py", "kv.py", "relay.py"}

@@ -79,6 +79,14 @@ def test_rollback_survives_deploy_of_unchanged_file() -> None:
     assert diff_services(current, scaled) == ("~ web (placement); changed: replicas",)
 
 
+@pytest.mark.parametrize(("key", "lasts"), [("", True), ("ci 1", True), ("removed 2", False)])
+def test_rollback_by_a_deploy_key_lasts_only_as_long_as_the_key(key: str, lasts: bool) -> None:
+    current = rolled_back(NEW, PREVIOUS)
+    spec = replace(current.services["web"], rolled_back_from=replace(current.services["web"].rolled_back_from, key=key))
+    (service,) = with_rolled_back_versions(services(NEW), replace(current, services={"web": spec}), ["ci 1"])
+    assert (service.rollback_spec is not None) is lasts
+
+
 def test_new_version_ends_rollback() -> None:
     """Any change that replaces instances counts, including new source content."""
     current = rolled_back(NEW, PREVIOUS)

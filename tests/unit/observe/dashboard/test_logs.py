@@ -20,6 +20,8 @@ from tests.support.samples.cluster import make_cluster
 class FakeJournalHost:
     """A host that logs one line per second, and runs journalctl while it is reachable."""
 
+    cluster = SimpleNamespace(deploy_key=None)
+
     def __init__(self, name: str) -> None:
         self.host, self.clock, self.unreachable = SimpleNamespace(name=name), 100, False
 

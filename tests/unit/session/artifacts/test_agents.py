@@ -117,10 +117,11 @@ def test_second_build_does_not_rewrite_cached_file(tmp_path: Path) -> None:
 def test_zipapp_contains_only_sources_version_and_license(built: tuple[AgentProgram, Path]) -> None:
     members = member_names(built[1])
     others = {n for n in members if not n.endswith(".py")}
-    assert others == {"nexus_agents/VERSION", "dacite/LICENSE", "postgres/backup.sh"}
+    scripts = {"postgres/backup.sh", "lock.sh", "restart.sh", "images.sh", "prune-sources.sh"}
+    assert others == {"nexus_agents/VERSION", "dacite/LICENSE", *scripts}
     assert len(set(members)) == len(members)
     assert members == sorted(members)
-    assert {n.split("/")[0] for n in members} == {"__main__.py", "nexus_agents", "dacite", "postgres"}
+    assert {n.split("/")[0] for n in members if "/" in n} == {"nexus_agents", "dacite", "postgres"}
 
 
 def test_zipapp_contains_every_agent_module_unchanged(built: tuple[AgentProgram, Path]) -> None:

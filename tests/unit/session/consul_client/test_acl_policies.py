@@ -89,9 +89,9 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
 @pytest.mark.parametrize(
     ("host", "names"),
     [
-        ("m1", ["agent/m1", "orchestrator/m1", "metrics/m1", "snapshot/m1", "files/m1"]),
-        ("w1", ["agent/w1", "worker/w1", "metrics/w1", "router/w1", "delivery/w1"]),
-        ("lb1", ["agent/lb1", "balancer/lb1", "metrics/lb1", "router/lb1", "delivery/lb1"]),
+        ("m1", ["agent/m1", "orchestrator/m1", "metrics/m1", "gate/m1", "snapshot/m1", "files/m1"]),
+        ("w1", ["agent/w1", "worker/w1", "metrics/w1", "gate/w1", "router/w1", "delivery/w1"]),
+        ("lb1", ["agent/lb1", "balancer/lb1", "metrics/lb1", "gate/lb1", "router/lb1", "delivery/lb1"]),
         (
             "all1",
             [
@@ -100,6 +100,7 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
                 "worker/all1",
                 "balancer/all1",
                 "metrics/all1",
+                "gate/all1",
                 "router/all1",
                 "delivery/all1",
                 "snapshot/all1",
@@ -203,7 +204,10 @@ def test_removed_host_loses_its_tokens_and_policies(removed: str) -> None:
     changes = plan_acl_changes(desired_acls(without(removed), SECRETS), *consul_entries(DESIRED))
     assert changes.put_tokens == ()
     assert {p.name for p, _ in changes.put_policies} == {
-        policy_name(f"orchestrator/{m}") for m in MANAGERS if m != removed and removed in MANAGERS
+        policy_name(f"{kind}/{m}")
+        for kind in ("orchestrator", "gate")
+        for m in MANAGERS
+        if m != removed and removed in MANAGERS
     }
     assert not any(f'"{removed}"' in p.rules for p, _ in changes.put_policies)
     assert set(changes.drop_tokens) == {SECRETS.tokens[n].accessor for n in names}
@@ -265,15 +269,15 @@ def test_worker_has_an_explicit_deny_rule() -> None:
 @pytest.mark.parametrize("key", [keys.PRIMARY_LOCK, keys.ASSIGNMENTS.prefix("w1") + "web", keys.ROUTING + "web"])
 def test_only_orchestrators_write_cluster_state(key: str) -> None:
     writers = {g.name for g in DESIRED.tokens if access("key", key, rules(g.name)) == "write"}
-    assert writers == {"orchestrator/m1", "orchestrator/mw1", "orchestrator/all1"}
+    assert writers == {f"{kind}/{manager}" for kind in ("orchestrator", "gate") for manager in MANAGERS}
 
 
 def test_only_orchestrators_write_sessions_on_managers() -> None:
     """A standby must be able to destroy the session of an unresponsive primary."""
     for grant in DESIRED.tokens:
         writable = {h.name for h in CLUSTER.hosts if access("session", h.name, rules(grant.name)) == "write"}
-        kind = grant.name.partition("/")[0]
-        assert writable == (set(MANAGERS) if kind == "orchestrator" else set())
+        kind, _, host = grant.name.partition("/")
+        assert writable == (set(MANAGERS) if kind in ("orchestrator", "gate") and host in MANAGERS else set())
 
 
 def test_only_a_managers_agent_writes_its_node() -> None:
@@ -297,6 +301,7 @@ def test_only_orchestrators_register_services() -> None:
         "router": {"deny"},
         "snapshot": {"deny"},
         "files": {"deny"},
+        "gate": {"deny"},
         "metrics": {"deny"},
     }
 

@@ -17,7 +17,9 @@ from nexus_agents.protocol.naming import service_units
 def fake_remote(name: str, *lines: str, code: int = 0, err: str = "") -> Any:
     """Return a host whose journalctl prints these lines."""
     result = CommandResult(code, "".join(f"{line}\n" for line in lines).encode(), err)
-    return SimpleNamespace(host=SimpleNamespace(name=name), run=lambda *_, **__: result)
+    return SimpleNamespace(
+        cluster=SimpleNamespace(deploy_key=None), host=SimpleNamespace(name=name), run=lambda *_, **__: result
+    )
 
 
 @pytest.mark.parametrize(
@@ -59,7 +61,7 @@ def test_line_limit_with_since_selects_the_newest_lines() -> None:
         entries = [entry(1, "a"), entry(2, "b"), entry(2, "c")]
         return CommandResult(0, "\n".join([*entries[:: -1 if "--reverse" in argv else 1][:2], ""]).encode(), "")
 
-    hosts: Any = [SimpleNamespace(host=SimpleNamespace(name="w1"), run=run)]
+    hosts: Any = [SimpleNamespace(cluster=SimpleNamespace(deploy_key=None), host=SimpleNamespace(name="w1"), run=run)]
     assert [line.message for line in read_journals(hosts, JournalQuery(["web"], 2, since="-60s")).lines] == ["b", "c"]
 
 

@@ -27,6 +27,8 @@ def _no_retry_delay(monkeypatch: pytest.MonkeyPatch) -> None:
 class FakeJournalHost:
     """A host with a journal of `lines` entries. Each item of `runs` gives a journalctl run's line count and result."""
 
+    cluster = SimpleNamespace(deploy_key=None)
+
     def __init__(self, name: str, lines: int, runs: list[tuple[int, CommandResult | HostError]]) -> None:
         self.host, self.lines, self.runs = SimpleNamespace(name=name), lines, runs
         self.positions: list[str] = []

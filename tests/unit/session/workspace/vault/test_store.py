@@ -76,7 +76,7 @@ def test_generated_secrets_are_unique(vault: Vault, tmp_path: Path) -> None:
     both = (vault.ensure(SMALL), Vault(tmp_path / "else" / "prod").ensure(SMALL))
     values = [s for secrets in both for s in secret_values(secrets) if s]
     values += [t.accessor for secrets in both for t in secrets.tokens.values()]
-    assert len(set(values)) == len(values) == 2 * (3 + 2 + 10 + 10)
+    assert len(set(values)) == len(values) == 2 * (3 + 2 + 12 + 12)
 
 
 def test_gossip_key_is_32_random_bytes() -> None:
@@ -109,6 +109,7 @@ def test_new_host_adds_only_its_own_credentials(vault: Vault) -> None:
         "agent/lb1",
         "balancer/lb1",
         "metrics/lb1",
+        "gate/lb1",
         "router/lb1",
         "delivery/lb1",
     }
@@ -159,7 +160,7 @@ def test_reset_host_credentials_affects_only_that_host(vault: Vault) -> None:
     vault.reset_host_credentials("w1")
     after = vault.ensure(cluster)
     new = {name for name in after.tokens if after.tokens[name] != before.tokens[name]}
-    assert new == {"agent/w1", "worker/w1", "metrics/w1", "router/w1", "delivery/w1"}
+    assert new == {"agent/w1", "worker/w1", "metrics/w1", "gate/w1", "router/w1", "delivery/w1"}
     assert {name for name in after.certs if after.certs[name] != before.certs[name]} == {"w1"}
     assert not after.spare
 
@@ -171,7 +172,7 @@ def test_prune_deletes_the_credentials_of_a_removed_host(vault: Vault) -> None:
     vault.prune_unused(without(SMALL, "w1"))
     after = vault.load()
     assert after
-    expected = {f"{kind}/m1" for kind in ("agent", "orchestrator", "metrics", "snapshot", "files")}
+    expected = {f"{kind}/m1" for kind in ("agent", "orchestrator", "metrics", "gate", "snapshot", "files")}
     assert (set(after.certs), set(after.tokens)) == ({"m1"}, expected)
     assert (after.certs["m1"], after.authority, after.gossip) == (before.certs["m1"], before.authority, before.gossip)
     text = vault.path.read_text()
