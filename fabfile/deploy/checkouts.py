@@ -82,7 +82,7 @@ def application_checkout_risks(
     """Return the risks of an outdated checkout, and of a project that is already deployed under another name."""
     record, is_environment = plan.before.record, bool(plan.services.environment)
     renamed = () if plan.before.specs or is_environment else tuple(_rename_risks(cluster, plan.after, published))
-    if plan.publishes and record and record.key and not cluster.deploy_key:
+    if plan.publishes and plan.after.specs and record and record.key and not cluster.deploy_key:
         return _risks_after_key(plan.before.name, record, ancestry)
     switches_branch = is_environment and ancestry is not Ancestry.UNRELATED
     if not (plan.publishes and record and record.commit) or switches_branch:

@@ -44,7 +44,9 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
         _print_verdict(health, "running with errors", "bold yellow", f"most requests to {join_truncated(failing, 3)} fail")
         print_wrapped("hint: ", f"inv service.logs {failing[0]}", "cyan")
     else:
-        counts = f"{pluralize(len(health.cluster.hosts), 'host')}, {pluralize(len(listed_services(services)), 'service')}"
+        counts = pluralize(len(listed_services(services)), "service")
+        if not health.cluster.deploy_key:  # which does not observe the hosts
+            counts = f"{pluralize(len(health.cluster.hosts), 'host')}, {counts}"
         _print_verdict(health, "healthy", "bold green", f"{counts}, primary {services.primary}")
     unlisted = (f"{name} is in the cluster but not in hosts.yml, so it was not checked" for name in health.unlisted_hosts)
     about_standbys = (*standby_notes(services.standbys), *protection_notes(services.standbys))

@@ -78,7 +78,9 @@ def keep_databases(
 def find_changes_of_application(before: ApplicationState, after: ApplicationState, published: Published) -> Iterator[str]:
     """Yield a phrase for each change of a spec, a route or a setting that needs an operator."""
     known = known_versions(published.versions or ServiceVersions())
-    yield from find_operator_changes(before.specs, after.specs, known, SPEC_KEYS | {"route_check": "domain"})
+    yield from find_operator_changes(
+        before.specs, after.specs, known, SPEC_KEYS | dict.fromkeys(("route_check", "check_host"), "domain")
+    )
     old, new = ({(r.service, encode(replace(r, static_sha256=""))) for r in state.routes} for state in (before, after))
     yield from (f"change the routes of {name}" for name in sorted({service for service, _ in old ^ new}))
     yield from (f"change {line.partition('changed: ')[2]} of {line.split()[1]}" for line in diff_settings(before, after))

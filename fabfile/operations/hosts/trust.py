@@ -52,7 +52,9 @@ def _trust_hop(cluster: Cluster, host: Host, hop: int, *, fingerprint: str, yes:
         )
     if yes and not fingerprint:
         raise RefusedError(
-            Refusal.OPTION_REQUIRED, "--yes cannot confirm a host key", f"specify the expected key: --fingerprint {offered}"
+            Refusal.OPTION_REQUIRED,
+            "--yes cannot confirm a host key",
+            f"also specify the expected key: --fingerprint {offered}",
         )
     if not yes:
         kind = key.get_name().removeprefix("ssh-").partition("-")[0]

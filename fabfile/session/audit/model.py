@@ -28,7 +28,7 @@ class AuditRecord:
         via: The URL of the CI job.
         commit: The Git commit of the directory that contains hosts.yml, with a `+` if it has uncommitted changes.
         ended: The end time in Unix seconds. None while the command runs, and permanently if it was killed.
-        outcome: `done`, `failed` or `interrupted`.
+        outcome: `done`, `failed` or `interrupted`. A deploy key's change is `accepted`, whether or not its rollout succeeds.
         error: The error message, if the command failed.
     """
 
@@ -82,6 +82,8 @@ def format_record(record: AuditRecord) -> tuple[str, ...]:
     commit = f" ({record.commit})" if record.commit else ""
     if record.ended is None:
         status = "unfinished (still running, or killed)"
+    elif record.outcome == "accepted":
+        status = record.outcome
     else:
         status = f"{record.outcome} in {format_exact_seconds(round(max(0.0, record.ended - record.at), 1))}"
     details = (f"    {text}" for text in (record.prompt, record.via, record.error) if text)

@@ -168,6 +168,8 @@ def journalctl_error(remote: Remote, stderr: str) -> HostError:
     """Build the error for a failed journalctl command from its stderr."""
     last_line = (stderr.strip() or "exited unexpectedly").splitlines()[-1]
     hint = "--grep is a regular expression: use \\( to match (" if last_line.startswith("Bad pattern") else "inv logs --help"
+    if remote.cluster.deploy_key and "deploy key" in last_line:
+        return HostError(remote.host.name, last_line)
     return HostError(remote.host.name, f"journalctl: {last_line}", hint)
 
 

@@ -43,6 +43,7 @@ def log_in_with_key(
 
     Raises:
         MultipleErrors: sshd has accepted a deploy key, but no gate has.
+        HostError: sshd no longer accepts the deploy key that this checkout has used.
     """
     root = find_state_root(project.source, env, cwd)
     marker = root / _MARKER
@@ -52,6 +53,7 @@ def log_in_with_key(
         return None
     as_key = replace(project, hosts=tuple(replace(host, user=ACCOUNT) for host in project.hosts), deploy_key=KeyLogin())
     remotes, refusals = [Remote(as_key, host) for host in as_key.hosts_with_role("manager")], list[HostError]()
+    denial: HostError | None = None
     for remote, answer in _answers(remotes, lambda remote: call(remote, GREET, None)):
         if isinstance(answer, Greeting):
             cluster = _build_cluster(as_key, remote.host, answer, root)
@@ -62,11 +64,15 @@ def log_in_with_key(
             marker.touch()
             is_edited = project.has_hosts_file and blob_id(project.text) != answer.cluster.text_id
             return cluster, [f"{project.source.name} differs from the deployed one; only an operator applies it"] * is_edited
+        denial = answer if isinstance(answer, LoginDeniedError) else denial
         refusals += [answer] if isinstance(answer, CallFailedError) else []
     for remote in remotes:
         remote.close()
     if refusals and is_operator_denied(project):
         raise MultipleErrors(refusals)
+    if denial and marker.exists() and is_operator_denied(project):
+        hint = "an operator sees it with inv access.list, and can add it again with inv access.add"
+        raise HostError(denial.host, "denied access to this machine's deploy key, which may have been removed", hint)
     return None
 
 

@@ -386,7 +386,7 @@ def add_audit_record(decision: Decision, state: State, existing: Sequence[str]) 
         "operator": key_holder(state.key.name),
         "command": "; ".join(decision.changes)[:500],
         "commit": decision.commit,
-        "outcome": "done",
+        "outcome": "accepted",  # the gate does not follow the rollout
     }
     decision.put(keys.AUDIT.of(str(record["id"])), record, 0)
     for key in own[: max(0, len(own) + 1 - limits.MAX_AUDIT_RECORDS)][:2]:

@@ -151,7 +151,7 @@ def test_snapshot_revives_no_key_and_the_last_removal_leaves_nothing(
     assert (Gate(holder, "m3").run("greet").returncode, Gate(second, "m3").run("greet").returncode) == (77, 0)
     operator.inv_ok("access.remove", "second")
     eventually(lambda: not any(lab.run(host, _TRACES) for host in HOSTS))
-    assert "denied access" in holder.refusal("deploy", "--yes")
+    assert "deploy key, which may have been removed" in holder.refusal("deploy", "--yes")
 
 
 def test_add_reports_the_settings_of_sshd(operator: Repository, services_lab: Lab, tmp_path: Path) -> None:
