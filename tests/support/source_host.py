@@ -16,6 +16,7 @@ from fabfile.deploy.delivery.sources import upload_source
 from fabfile.session.artifacts.source_store import SourceStore
 from fabfile.session.ssh.execute import CommandResult
 from fabfile.session.ssh.remote import Remote
+from tests.support.samples.cluster import CLUSTER
 
 
 class SourceHost:
@@ -25,6 +26,8 @@ class SourceHost:
         breaks: For each of the next commands, the number of bytes after which its connection is lost.
         wrapper: A command that runs the receiver.
     """
+
+    cluster = CLUSTER
 
     def __init__(self, root: Path) -> None:
         (root / "var/lib").mkdir(parents=True, exist_ok=True)

@@ -32,5 +32,5 @@ def test_example_workflow_deploys_with_pinned_code_and_one_secret(tmp_path: Path
         echo 'echo newer' >inv; git commit -qam 2
     """).strip()
     run(install["run"], REPOSITORY=str(tmp_path / "origin"), COMMIT=pinned)
-    assert run(deploy["run"], SSH_KEY="key") == "pinned deploy --yes\nkey\nhost\n"
+    assert run(deploy["run"], DEPLOY_KEY="key") == "pinned deploy --yes\nkey\nhost\n"
     assert (tmp_path / ".ssh/id_ed25519").stat().st_mode & 0o077 == 0

@@ -67,7 +67,9 @@ def test_briefly_closed_port_is_retried(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.parametrize(("code", "out"), [(127, b""), (0, b"Welcome!\n[]"), (0, b'["", ""]')])
 def test_missing_python_or_malformed_output_raises_host_error(code: int, out: bytes) -> None:
     result = CommandResult(code, out, "python3: not found")
-    remote: Any = SimpleNamespace(host=SimpleNamespace(name="lb1"), run=lambda *_, **__: result)
+    remote: Any = SimpleNamespace(
+        cluster=SimpleNamespace(deploy_key=None), host=SimpleNamespace(name="lb1"), run=lambda *_, **__: result
+    )
     with pytest.raises(HostError) as caught:
         probe_endpoints(remote, [Endpoint("w1", "127.0.0.1", 1, "a test")])
     assert caught.value.host == "lb1"
@@ -113,7 +115,10 @@ def test_managers_are_probed_even_if_instances_cannot_be_listed(tmp_path: Path) 
         calls.append(1)
         return CommandResult(0, b'["", ""]', "")
 
-    remotes = StubSession(health.cluster, {"w1": SimpleNamespace(host=health.cluster.host("w1"), run=run)})
+    remotes = StubSession(
+        health.cluster,
+        {"w1": SimpleNamespace(cluster=SimpleNamespace(deploy_key=None), host=health.cluster.host("w1"), run=run)},
+    )
     without_m1 = replace(health, hosts=(replace(health.hosts[0], reachable=False), health.hosts[1]))
     [problem], _ = verify.probe_ports(remotes, without_m1)
     assert problem.text == "cannot list the passing instances: cluster: no manager is reachable"

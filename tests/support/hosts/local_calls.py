@@ -19,4 +19,4 @@ def local_remote() -> Any:
         ended = subprocess.run(argv, input=b"".join(stdin), capture_output=True, timeout=60, check=False)
         return CommandResult(ended.returncode, ended.stdout, ended.stderr.decode())
 
-    return SimpleNamespace(host=SimpleNamespace(name="w1"), run=run)
+    return SimpleNamespace(cluster=SimpleNamespace(deploy_key=None), host=SimpleNamespace(name="w1"), run=run)

@@ -11,7 +11,6 @@ from fabfile.config.model.service import Published
 from fabfile.config.services import parser
 from fabfile.deploy.delivery.images import extract_assets
 from fabfile.deploy.progress_views import ConsoleProgress
-from fabfile.session import images as session_images
 from fabfile.session.context import Session
 from fabfile.session.ssh import host_call
 from tests.support.hosts.fake_programs import script_with_fakes
@@ -46,7 +45,7 @@ def test_assets_are_extracted_and_missing_image_is_skipped(tmp_path: Path, monke
     (tmp_path / "docker").chmod(0o755)
     (tmp_path / "has").write_text("x:1\n")
     monkeypatch.setattr(host_call, "AGENT_ZIPAPP", str(tmp_path / "program"))
-    monkeypatch.setattr(session_images, "load_shell_script", lambda name: script_with_fakes(name, tmp_path))
+    monkeypatch.setattr(host_call, "load_shell_script", lambda name: script_with_fakes(name, tmp_path))
     services = parser.parse_services("services: {web: {image: 'x:2', port: 8080, assets: /a}}", Path("services.yml"))
     progress = RecordingProgress()
     with sshd() as server:

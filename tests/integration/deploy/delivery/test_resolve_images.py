@@ -31,6 +31,7 @@ from fabfile.deploy.delivery.transfer import deliver
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.session.context import Session
+from fabfile.session.ssh import host_call
 from fabfile.session.workspace.vault.service_secrets import require_secrets, set_secret
 from nexus_agents.protocol.call_messages import Lookup
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -101,11 +102,12 @@ def dockers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[DockerP
     (local_dir / ".dockerignore").write_text("log\n")  # each call of docker appends to it
     (local_dir / "image.json").write_text(json.dumps(IMAGE))
     monkeypatch.setenv("PATH", f"{local_dir}:/usr/bin:/bin")
-    monkeypatch.setattr(
-        images,
-        "load_shell_script",
-        lambda name: script_with_fakes(name, remote_dir).replace("root=$1", f"root={remote_dir}"),
-    )
+    for module in (images, host_call):
+        monkeypatch.setattr(
+            module,
+            "load_shell_script",
+            lambda name: script_with_fakes(name, remote_dir).replace("root=$1", f"root={remote_dir}"),
+        )
     with sshd() as server:
         server.shell = ("env", f"PATH={remote_dir}:/usr/bin:/bin", "sh", "-c")
         remote = make_remote(server, tmp_path)

@@ -55,6 +55,8 @@ def secrets_with(value: str) -> Secrets:
 class DirectoryHost:
     """A host whose files are below `root`, and belong to the current user."""
 
+    cluster = SimpleNamespace(deploy_key=None)
+
     def __init__(self, host: Host, root: Path) -> None:
         self.host, self.root = host, root
         (root / "etc/nexus").mkdir(parents=True)
@@ -277,7 +279,7 @@ def test_large_and_many_files_fit_consuls_limits_and_are_encrypted(site: Site) -
 def supply_rollback(site: Site, monkeypatch: pytest.MonkeyPatch, spec: ServiceSpec) -> None:
     hosts = Mock(DesiredHosts, hosts={host.name: describe_host(host) for host in HOSTS})
     monkeypatch.setattr(previous_versions, "fetch_published", lambda _: replace(site.published, hosts=hosts))
-    monkeypatch.setattr(previous_versions, "Vault", lambda _: Mock(load=lambda: secrets_with("undeployed")))
+    monkeypatch.setattr(previous_versions, "load_secrets", lambda _: secrets_with("undeployed"))
     previous_versions.supply_rollback(site.open(), spec, {n: host.facts() for n, host in site.items()})
 
 

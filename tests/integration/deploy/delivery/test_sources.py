@@ -216,7 +216,7 @@ def test_host_cannot_request_a_file_of_another_source(site: Site) -> None:
         list(stdin)
         return CommandResult(0, b"installed\n", "")
 
-    remote: Any = SimpleNamespace(host=site.host.host, run=run)
+    remote: Any = SimpleNamespace(cluster=SimpleNamespace(deploy_key=None), host=site.host.host, run=run)
     upload = SourceUpload("web", scan_source(site.source, site.store).sha256)
     assert sources.upload_source(remote, site.store, upload, print) < OVERHEAD
 

@@ -10,7 +10,6 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.common.refusals import Refusal
-from fabfile.session import images
 from fabfile.session.ssh.remote import Remote
 from fabfile.storage.volumes.model import VolumeSurvey
 from fabfile.storage.volumes.transfer import check_matching_uids, pull_missing_images
@@ -66,7 +65,7 @@ def test_only_missing_images_are_pulled(
     remotes: tuple[Remote, Remote], programs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The published spec determines the image, even if services.yml has a newer one."""
-    monkeypatch.setattr(images, "load_shell_script", lambda name: script_with_fakes(name, programs))
+    monkeypatch.setattr("fabfile.session.ssh.host_call.load_shell_script", lambda name: script_with_fakes(name, programs))
     messages, target = list[str](), remotes[1]
     write_program(programs, "docker", f'echo "$*" >>{tmp_path}/log; [ "$1" = pull ] || [ "$5" = there ]')
     specs = (spec(image="there"), spec(name="web", image="missing"), spec(image="newer"))
