@@ -27,10 +27,10 @@ _COMMON_CSP = "; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 _STATIC_FILES = {"page.css": "text/css", "page.js": "text/javascript"}
 _LEVEL_COLORS = {"ok": "#00745a", "warn": "#8a5a00", "bad": "#b93a0a", "off": "#586474"}
 _MAX_BODY_BYTES = 10_000
-_RERENDER_INTERVAL = 15.0  # seconds; parts that depend on the time are rendered again even if the state is unchanged
+_RERENDER_INTERVAL = 5.0  # seconds; parts that depend on the time are rendered again even if the state is unchanged
 _MIN_UPDATE_INTERVAL = 0.1  # seconds between updates sent to a browser
 ACCESS_DENIED_MESSAGE = (
-    "Access denied. The link from the dashboard command works once. To use another browser, run it again."
+    "Access denied. The link from the dashboard command works in one browser. To use another, run it again."
 )
 
 StartResponse = Callable[..., Any]
@@ -76,7 +76,7 @@ class DashboardApp:
     ) -> None:
         self._state, self._auth, self._runner, self._logs = state, auth, runner, logs
         self._refresh, self._reports, self._drills = refresh, reports, drills
-        self._render_cache: tuple[tuple[int, int], dict[str, str]] = (-1, -1), {}
+        self._render_cache: tuple[tuple[int, ...], dict[str, str]] = (), {}
         self._render_lock = Lock()
 
     def __call__(self, request: Mapping[str, Any], start_response: StartResponse) -> Iterable[bytes]:
@@ -100,8 +100,8 @@ class DashboardApp:
         if reason := self._auth.rejection_reason(request):
             return text_response("403 Forbidden", f"Refused: {reason}.")
         path, base_path = str(request.get("PATH_INFO", "")), self._auth.base_path
-        if path.startswith("/open/") and self._auth.redeem_token(path.removeprefix("/open/")):
-            headers = (("Location", base_path), ("Set-Cookie", self._auth.cookie_header))
+        if path.startswith("/open/") and self._auth.redeem_token(path.removeprefix("/open/"), request):
+            headers = (("Location", base_path), *(("Set-Cookie", value) for value in self._auth.cookie_headers))
             return Response("303 See Other", "text/plain", [b""], headers)
         if not path.startswith(base_path) or not self._auth.is_authenticated(request):
             return text_response("403 Forbidden", ACCESS_DENIED_MESSAGE)
@@ -155,7 +155,7 @@ class DashboardApp:
 
     def _allowed_names(self) -> AllowedNames:
         state = self._state.current
-        services = state.status.services_health.services if state.status else ()
+        services = state.known_services.services
         project = project_app(state.cluster)  # the command resolves the name in this project
         return AllowedNames(
             {s.name: spell_name(project, s.app, s.name) for s in services},
@@ -182,7 +182,7 @@ class DashboardApp:
     def _cached_parts(self, version: int) -> dict[str, str]:
         """Return the rendered parts, which all open pages share."""
         now = time.time()
-        key = (version, int(now / _RERENDER_INTERVAL))
+        key = (version, int(now / _RERENDER_INTERVAL), self._state.current.is_current(now))
         with self._render_lock:
             if self._render_cache[0] != key:
                 self._render_cache = key, render_parts(build_page(self._state.current, now), self._runner is None)

@@ -2,7 +2,8 @@
 
 Only the browser that opened the printed link gets access, not other local users who can reach the loopback interface.
 
-- The link works once and sets a cookie. It must never appear in a command line, which every local user can read.
+- The link's first use sets a cookie, without which it then fails. It must never appear in a command line, which every
+  local user can read.
 - The page is served under an unguessable path, and the cookie is limited to that path. Browsers send cookies to every
   port of a host, so another user's server on this machine could otherwise read it.
 - An unexpected Host header (DNS rebinding) or Origin header (cross-site request) is rejected.
@@ -29,20 +30,21 @@ class Authenticator:
         self.base_path = f"/{secrets.token_urlsafe(16)}/"
         self.link = f"http://{self._hosts[0]}/open/{self._token}"
 
-    def redeem_token(self, token: str) -> bool:
-        """Return whether this is the first use of the link."""
+    def redeem_token(self, token: str, request: Mapping[str, Any]) -> bool:
+        """Return whether this is the first use of the link, or a later one by the same browser."""
         if not secrets.compare_digest(self._token.encode(), token.encode()):
             return False
         try:
             self._uses.pop()
         except IndexError:
-            return False
+            return self.is_authenticated(request)
         return True
 
     @property
-    def cookie_header(self) -> str:
-        """The Set-Cookie value for the response to the link's first use."""
-        return f"{COOKIE_NAME}={self._cookie}; Path={self.base_path}; HttpOnly; SameSite=Lax"
+    def cookie_headers(self) -> list[str]:
+        """The Set-Cookie values for the response to the link: for its own path, and for that of the page."""
+        paths = (f"/open/{self._token}", self.base_path)
+        return [f"{COOKIE_NAME}={self._cookie}; Path={path}; HttpOnly; SameSite=Lax" for path in paths]
 
     def rejection_reason(self, request: Mapping[str, Any]) -> str:
         """Return why a request (a WSGI environment) must be rejected, or an empty string if it may proceed."""

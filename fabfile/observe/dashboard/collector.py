@@ -140,8 +140,14 @@ class Collector:
             self._session.reload_tokens()
 
     def _watch_checks(self, remote: Remote) -> None:
-        for _ in self._until_stopped(watch_checks(remote)):
-            self._update_status(remote)
+        try:
+            for _ in self._until_stopped(watch_checks(remote)):
+                self._update_status(remote)
+        except HostError:
+            if self._statuses.pop(remote.host.name, None) and not self._statuses:  # that was the last manager
+                self._state.update(lambda state: replace(state, status=ConsulStatus()))
+                self._refresh_requested.set()
+            raise
 
     def _watch_events(self, remote: Remote) -> None:
         for events in self._until_stopped(watch_events(remote)):
@@ -166,7 +172,7 @@ class Collector:
             raise HostError(remote.host.name, "Consul is unreachable", "inv status")
         now = time.time()
         self._statuses[remote.host.name] = now, status
-        at, best = select_status(self._statuses, now)
+        at, best = select_status({**self._statuses, remote.host.name: (now, status)}, now)
         before = self._state.current.status
         changes: dict[str, Any] = {"services": best.services_health, "services_at": at} if best.leader else {}
         self._state.update(lambda state: replace(state, status=best, status_at=at, **changes))

@@ -11,7 +11,6 @@ from invoke.context import Context
 from ...chaos.faults.catalog import GAMEDAY_FAULTS
 from ...common.errors import NexusError
 from ...config.model.cluster import Cluster
-from ...health.services import ServicesHealth
 from ...session.console import output
 from ...session.console.command import command, self_argv
 from ...session.console.output import print_message
@@ -66,7 +65,9 @@ def dashboard(
         collector.start()
         with serve_in_background(app, listener):
             print(auth.link, flush=True)
-            print_message(f"Dashboard for {cluster.name}. The link works once, on this machine. Press Ctrl-C to stop.")
+            print_message(
+                f"Dashboard for {cluster.name}. The link works in one browser on this machine. Press Ctrl-C to stop."
+            )
             try:
                 with nullcontext() if no_open else open_in_browser(auth.link):
                     _wait_for_interrupt()
@@ -86,8 +87,7 @@ def _reload_inputs(path: str, cluster: Cluster, previous: OperatorFiles) -> tupl
 
 
 def _stream_logs(session: Session, state: SharedState, kind: str, name: str) -> Iterator[list[str]]:
-    status = state.current.status
-    return stream_log_lines(*resolve_log_source(session, status.services_health if status else ServicesHealth(), kind, name))
+    return stream_log_lines(*resolve_log_source(session, state.current.known_services, kind, name))
 
 
 def _wait_for_interrupt() -> None:

@@ -8,6 +8,8 @@ let updatedAt = null; // {cluster, hosts}: Unix time of the latest data from eac
 let run = null; // latest known state of the most recent command
 let shownRun = null; // number of the run that the panel shows
 let dismissedRun = null; // number of the run whose panel was closed
+let declinedRun = null; // number of the run whose prompt was answered with No
+let seenRun = null; // number of the run whose outcome the panel has shown
 let log = null;
 let refusal = null; // why a command was refused; displayed with the running command that blocks it
 
@@ -68,6 +70,7 @@ function connect() {
   live.addEventListener("run", (event) => {
     run = JSON.parse(event.data);
     showRun();
+    showActivity();
   });
   live.addEventListener("now", (event) => {
     lastMessageAt = Date.now();
@@ -124,6 +127,20 @@ async function start(action, values) {
   $("outcome").textContent = refusal = refused;
 }
 
+function describeOutcome() {
+  if (run.code === null) return run.question ? "waiting for confirmation" : refusal ?? "running …";
+  if (run.code === 0) return "done";
+  return declinedRun === run.number ? "canceled" : `failed with exit code ${run.code}`;
+}
+
+// The header names a command that is running, or whose failure nobody has seen. A click opens its output.
+function showActivity() {
+  const hasFailed = Boolean(run?.code) && declinedRun !== run.number;
+  $("activity").hidden = !run || !(run.code === null || (hasFailed && seenRun !== run.number));
+  $("activity").classList.toggle("failing", hasFailed);
+  if (run) $("activity").textContent = `${hasFailed ? "Failed" : "Running"}: ${run.command}`;
+}
+
 function showRun() {
   const isNew = shownRun !== run.number;
   if (isNew && run.code !== null && !$("panel").open) return; // it finished before the page was opened
@@ -135,8 +152,8 @@ function showRun() {
   if (run.question !== null && !$("panel").open) $("panel").showModal(); // a prompt must be visible
   write(run.output, true);
   $("stop").hidden = run.code !== null;
-  $("outcome").textContent = run.code === null ? (run.question ? "waiting for confirmation" : refusal ?? "running …")
-    : run.code === 0 ? "done" : `exited with code ${run.code}`;
+  $("outcome").textContent = describeOutcome();
+  if (run.code !== null && $("panel").open) seenRun = run.number;
   const prompting = run.question !== null;
   if (prompting === !$("answer").hidden) return;
   $("answer").hidden = !prompting;
@@ -151,9 +168,11 @@ function showRun() {
 }
 
 // Hide the form at once, so that a second click cannot answer the next prompt.
-function answer(text) {
+async function answer(text) {
   $("answer").hidden = true;
-  post("answer", { number: shownRun, text });
+  if (text === "n") declinedRun = shownRun;
+  const error = await post("answer", { number: shownRun, text });
+  if (error) $("outcome").textContent = error;
 }
 
 function showLog(kind, name, unit = "") {
@@ -168,7 +187,10 @@ function showLog(kind, name, unit = "") {
     if (lines.length) write(`${lines.join("\n")}\n`);
     $("outcome").textContent = $("output").textContent ? "following" : "no lines yet";
   });
-  log.onerror = () => { $("outcome").textContent = "disconnected; reconnecting …"; };
+  log.onerror = ({ target }) => {
+    const isRefused = target.readyState === EventSource.CLOSED; // the browser does not try again
+    $("outcome").textContent = isRefused ? "this log is unavailable; reload the page" : "disconnected; reconnecting …";
+  };
 }
 
 document.addEventListener("click", (event) => {
@@ -195,7 +217,16 @@ $("answer").addEventListener("submit", (event) => {
   answer($("answer").dataset.named ? $("typed").value : "y");
 });
 $("no").addEventListener("click", () => answer("n"));
-$("stop").addEventListener("click", () => post("stop", {}));
+$("stop").addEventListener("click", async () => {
+  const error = await post("stop", {});
+  if (error) $("outcome").textContent = error;
+});
+$("activity").addEventListener("click", () => {
+  openPanel(run.command);
+  shownRun = run.number;
+  showRun();
+  showActivity();
+});
 $("look").addEventListener("click", () => post("look", {}));
 $("panel-close").addEventListener("click", () => $("panel").close());
 $("panel").addEventListener("close", () => {

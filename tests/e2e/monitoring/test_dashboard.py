@@ -10,7 +10,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.support.dashboard import dashboard
-from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.drills import power_off
+from tests.e2e.support.lab import MANAGERS, Lab, eventually
 from tests.support import browser
 from tests.support.dashboard_client import DashboardClient
 
@@ -87,3 +88,30 @@ def test_new_log_lines_are_streamed(client: DashboardClient, cluster: Lab) -> No
         if any(text in line for line in lines):
             return
         assert time.monotonic() < deadline
+
+
+def test_browser_claims_no_health_after_the_last_manager_is_lost(cluster: Lab) -> None:
+    """The versions stay as they were, and a service's log still works. The page recovers without a reload."""
+
+    def count_green() -> int:
+        return int(page.execute_script("return document.querySelectorAll('#services .ok').length"))
+
+    with dashboard(cluster) as url, browser.open_browser() as page:
+        browser.open_page(page, url, "")
+        browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)
+        version = browser.text(page, "#services [data-name=version]")
+        power_on = [power_off(cluster, host) for host in MANAGERS]
+        try:
+            print(f"no service is green after {browser.wait_until(lambda: not count_green(), LIMIT):.1f} s")
+            browser.wait_until(lambda: "No manager responds" in browser.text(page, "#headline"), LIMIT)
+            page.get(url)
+            browser.wait_until(lambda: "No manager responds" in browser.text(page, "#headline"), LIMIT)
+            browser.save_screenshot(page, "last-manager-lost")
+            assert (count_green(), browser.text(page, "#services [data-name=version]")) == (0, version)
+            assert "ready" not in browser.text(page, "#figures")
+            page.execute_script("document.getElementById('log-service-hello').click()")
+            browser.wait_until(lambda: "hello" in browser.text(page, "#output"), LIMIT)
+        finally:
+            for start in power_on:
+                start()
+        browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)

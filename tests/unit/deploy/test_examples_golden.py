@@ -75,8 +75,7 @@ def test_example_matches_golden_files(name: str) -> None:
 
 def status_json(state: DashboardState) -> object:
     assert state.diagnostics
-    assert state.consul
-    return replace(state.diagnostics.health, consul=state.consul).json()
+    return replace(state.diagnostics.health, consul=state.consul(state.status_at)).json()
 
 
 def test_json_output_matches_golden_files() -> None:

@@ -25,6 +25,7 @@ SEVERITY_LEVELS: Mapping[Severity, Level] = {
     Severity.RISK: "ok",
 }
 _FULL_THRESHOLD = 0.9  # fraction of memory, disk or CPU at which a meter is highlighted
+_READING_MAX_AGE = 20.0  # seconds; a host is read every 10, and a lost one causes an error only after a timeout
 _ROLE_LABELS = {"manager": "manager", "worker": "worker", "loadbalancer": "balancer"}
 
 
@@ -34,6 +35,7 @@ class HostState(Enum):
     PENDING = "checking"
     DEAD = "failed in Consul"
     UNREACHABLE = "unreachable"
+    SILENT = "not responding"
     NOT_DEPLOYED = "not deployed"
     FAILING = "unhealthy"
     WARNING = "warning"
@@ -105,7 +107,8 @@ def _build_card(evaluated: EvaluatedState, host: Host) -> HostCard:
     vitals = diagnostics.vitals.get(name) if diagnostics and health and health.reachable else None
     level, state = _host_status(evaluated, name, health, findings, drained is not None)
     marks = (("primary", consul.services_health.primary), ("Raft leader", consul.leader))
-    chips = Counter((s.name, i.passing, i.label) for s in services.services for i in s.instances if i.host == name)
+    current = services.services if evaluated.services_at is None else ()
+    chips = Counter((s.name, i.passing, i.label) for s in current for i in s.instances if i.host == name)
     return HostCard(
         name,
         level,
@@ -129,6 +132,8 @@ def _host_status(
         return ("bad", HostState.DEAD) if alive is False else ("off", HostState.PENDING)
     if not health.reachable:
         return "bad", HostState.UNREACHABLE
+    if (reading := evaluated.state.host_readings.get(name)) and evaluated.now - reading.at > _READING_MAX_AGE:
+        return "warn", HostState.SILENT
     if any(f.check == "deployed" for f in findings):
         return "off", HostState.NOT_DEPLOYED
     worst = min((f.severity for f in findings), default=Severity.RISK)

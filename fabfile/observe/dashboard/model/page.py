@@ -22,6 +22,8 @@ from .timeline import Timeline, build_timeline
 _DAY = 86_400
 _DIAGNOSTICS_MAX_AGE = 180.0  # seconds after which the full check, which runs once a minute, is overdue
 _MAX_HEADLINE_NAMES = 3
+_JOB_STATES = (ServiceState.JOB, ServiceState.JOB_RUNNING, ServiceState.JOB_HOST_DOWN, ServiceState.SUSPENDED)
+_WITHOUT_INSTANCES = (*_JOB_STATES, ServiceState.STATIC, ServiceState.STOPPED)
 CERTIFICATE_CHECK_NAMES = ("certificates", "custom certificates", "automatic certificates")  # `inv doctor` checks
 
 
@@ -69,6 +71,15 @@ class Page:
     backups: BackupHealth | None = None
     outages: tuple[tuple[str, ...], ...] = ()
     standbys: tuple[StandbyHealth, ...] = ()
+
+    def lost_hosts(self, standby: StandbyHealth) -> list[str]:
+        """Return the standby's hosts that do not respond. Its own report takes longer to show that."""
+        lost = (HostState.UNREACHABLE, HostState.SILENT, HostState.DEAD)
+        return [
+            card.name
+            for card in self.hosts
+            if card.state in lost and card.name in (standby.record.active, standby.record.standby)
+        ]
 
 
 def build_page(state: DashboardState, now: float) -> Page:
@@ -128,6 +139,8 @@ def _headline(
         undeployed = problems[0].hosts
         text = "Nothing is deployed yet" if len(undeployed) == len(hosts) else f"{', '.join(undeployed)}: not deployed yet"
         return "off", text
+    if not problems and (silent := [card.name for card in hosts if card.state is HostState.SILENT]):
+        return "warn", f"{_join_names(silent)}: no response yet"
     if not problems:
         has_errors = any(row.state is ServiceState.ERRORS for row in services)
         return ("warn", "; ".join(_headline_problems(evaluated, hosts, services))) if has_errors else ("ok", "Healthy")
@@ -140,10 +153,12 @@ def _headline_problems(
 ) -> Iterator[str]:
     """Yield the problems with quorum, services, reachability and backups, most severe first."""
     status = evaluated.status
-    if status.server and not status.leader:
-        yield "No quorum: services keep running, but failover is unavailable"
-    elif status.server and not status.services_health.primary:
-        yield "No primary: services keep running, but failover is unavailable"
+    if not status.server:
+        yield "No manager responds: the state of the services is unknown"
+    elif not status.leader:
+        yield "No quorum: failover is unavailable, and the state of the services is unknown"
+    elif not status.services_health.primary:
+        yield "No primary: failover is unavailable"
     for state in (ServiceState.DOWN, ServiceState.ERRORS, ServiceState.DEGRADED):
         if names := [row.name for row in services if row.state is state]:
             yield f"{_join_names(names)} {'is' if len(names) == 1 else 'are'} {state.value}"
@@ -183,13 +198,12 @@ def _key_figures(
     if status.server:
         alive = {manager.name for manager in managers if status.members.get(manager.name)}
         yield _quorum_figure(status.leader, len(alive.intersection(status.voters)), len(managers))
-    up = sum(card.state is not HostState.UNREACHABLE for card in hosts)
+    up = sum(card.state not in (HostState.UNREACHABLE, HostState.SILENT) for card in hosts)
     if evaluated.diagnostics:
         yield KeyFigure("hosts", f"{up} of {len(hosts)}", "reachable", "ok" if up == len(hosts) else "bad")
-    without_instances = (ServiceState.JOB, ServiceState.STATIC, ServiceState.STOPPED, ServiceState.SUSPENDED)
     if services and evaluated.services_at is not None:
         yield KeyFigure("services", "unknown", "unavailable without a quorum", "off")
-    elif counted := [row for row in services if row.state not in without_instances]:
+    elif counted := [row for row in services if row.state not in _WITHOUT_INSTANCES]:
         ready = sum(row.level == "ok" for row in counted)
         worst: Level = "bad" if any(row.level == "bad" for row in counted) else "ok" if ready == len(counted) else "warn"
         yield KeyFigure("services", f"{ready} of {len(counted)}", "ready", worst)

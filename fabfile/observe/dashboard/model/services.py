@@ -38,6 +38,7 @@ class ServiceState(Enum):
     JOB_RUNNING = "running on {host}"
     JOB_HOST_DOWN = "started on {host}, which is down"
     UNMANAGED = "unmanaged"
+    UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +82,9 @@ class ServiceRow:
 
 def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
     """Build one row per service. Services with problems come first, then the rest by application and name."""
-    specs = evaluated.diagnostics.specs if evaluated.diagnostics else {}
+    # Without a quorum, the full check falls back to services.yml, whose versions may never have been deployed.
+    checked = evaluated.diagnostics.specs if evaluated.diagnostics and evaluated.services_at is None else {}
+    specs = {**checked, **evaluated.services.workload.specs}
     traffic = evaluated.state.traffic or {}
     dead = {name for name, alive in evaluated.status.members.items() if not alive}
     listed = listed_services(evaluated.services)
@@ -89,6 +92,8 @@ def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
         _with_overrides(_database_row(db) if db else _service_row(s, specs.get(s.name), traffic.get(s.name), dead), s)
         for s, db in listed
     ]
+    if evaluated.services_at is not None:
+        managed = [replace(row, level="off", state=ServiceState.UNKNOWN, count="–", places=(), notes=()) for row in managed]
     if any(s.app != DEFAULT_APP for s in evaluated.services.services):
         labeled = (replace(row, app=s.app) for row, (s, _) in zip(managed, listed, strict=True))
         managed = sorted(labeled, key=lambda row: row.app)

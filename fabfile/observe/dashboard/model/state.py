@@ -94,19 +94,23 @@ class DashboardState:
     diagnostics_error: str = ""
     member_statuses: Mapping[str, MemberStatus] = field(default_factory=dict)
 
-    @property
-    def consul(self) -> ConsulStatus | None:
-        """The latest Consul status.
+    def is_current(self, now: float) -> bool:
+        """Return whether a manager has responded recently. An older status would show a lost cluster as healthy."""
+        return bool(self.status and self.status.server) and now - self.status_at <= _STATUS_MAX_AGE
 
-        If no manager has responded recently, this is the status from the last full check. An older one would show the
-        cluster as healthy for as long as Consul is unreachable.
-        """
-        if self.diagnostics and (self.status is None or self.status_at < self.diagnostics.now - _STATUS_MAX_AGE):
-            return self.diagnostics.health.consul
-        if self.status and self.member_statuses:
-            services = replace(self.status.services_health, member_statuses=self.member_statuses)
+    def consul(self, now: float) -> ConsulStatus:
+        """Return the latest Consul status, or that of a recent full check. It is empty if there is neither."""
+        if self.status and self.is_current(now):
+            services = self.status.services_health
+            services = replace(services, member_statuses=self.member_statuses or services.member_statuses)
             return replace(self.status, services_health=services)
-        return self.status
+        is_checked = self.diagnostics and max(self.status_at, now - _STATUS_MAX_AGE) < self.diagnostics.now
+        return self.diagnostics.health.consul if self.diagnostics and is_checked else ConsulStatus()
+
+    @property
+    def known_services(self) -> ServicesHealth:
+        """The services as last seen with a quorum. Their logs and their names remain valid during an outage."""
+        return self.services or (self.status or ConsulStatus()).services_health
 
     @property
     def hosts_at(self) -> float:
@@ -125,7 +129,7 @@ def current_diagnostics(state: DashboardState, now: float) -> Diagnostics | None
     unreachable = {name: reading.error for name, reading in readings.items() if reading.error}
     facts = {name: fact for name, fact in diagnostics.facts.items() if name not in unreachable}
     errors = {h.host.name: h.error for h in diagnostics.health.hosts if h.host.name not in facts} | unreachable
-    status = state.consul or diagnostics.health.consul
+    status = state.consul(now)
     checked = diagnostics.health  # only the full check reads the ACLs
     status = replace(status, acl_drift=checked.consul.acl_drift, other_version=checked.consul.other_version)
     vitals = {name: r.vitals.with_full_scan(diagnostics.vitals.get(name)) for name, r in readings.items() if r.vitals}
@@ -162,12 +166,12 @@ class EvaluatedState:
     @property
     def status(self) -> ConsulStatus:
         """The Consul status, which is empty until a manager has responded."""
-        return self.state.consul or ConsulStatus()
+        return self.state.consul(self.now)
 
     @property
     def services(self) -> ServicesHealth:
         """The health of the services. Without a quorum, the last known health."""
-        return self.status.services_health if self.status.leader else self.state.services or ServicesHealth()
+        return self.status.services_health if self.status.leader else self.state.known_services
 
     @property
     def services_at(self) -> float | None:

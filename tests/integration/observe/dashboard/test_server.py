@@ -254,6 +254,47 @@ def test_page_reports_stale_data_and_disconnection(browser: Any, run_dashboard: 
     save_screenshot(browser, "not-connected")
 
 
+def test_failure_behind_a_closed_panel_appears_in_the_header(browser: Any, run_dashboard: Start, tmp_path: Path) -> None:
+    script = f"import os, time\nwhile not os.path.exists({str(tmp_path / 'end')!r}): time.sleep(0.05)\nexit('no space')"
+    show(browser, run_dashboard(program=[sys.executable, "-c", script]))
+    browser.find_element(By.ID, "restart-web").send_keys(Keys.ENTER)
+    wait_until(lambda: text(browser, "#outcome") == "running …")
+    browser.find_element(By.ID, "panel-close").click()
+    assert browser.find_element(By.ID, "activity").text == "Running: inv service.restart web"
+    (tmp_path / "end").touch()
+    wait_until(lambda: text(browser, "#activity").startswith("Failed"))
+    save_screenshot(browser, "failed-command")
+    browser.find_element(By.ID, "activity").click()
+    assert (text(browser, "#output").strip(), text(browser, "#outcome")) == ("no space", "failed with exit code 1")
+    browser.find_element(By.ID, "panel-close").click()
+
+
+def test_answer_to_a_dashboard_that_has_ended_is_an_error(browser: Any, run_dashboard: Start) -> None:
+    show(browser, dashboard := run_dashboard(program=[sys.executable, "-c", PROMPT_PROGRAM]))
+    browser.find_element(By.ID, "restart-web").send_keys(Keys.ENTER)
+    wait_until(lambda: text(browser, "#outcome") == "waiting for confirmation")
+    dashboard.stop()
+    browser.execute_script("document.getElementById('answer').requestSubmit()")
+    wait_until(lambda: "dashboard" in text(browser, "#outcome"))
+
+
+def test_link_works_again_in_the_same_browser(browser: Any, run_dashboard: Start) -> None:
+    show(browser, dashboard := run_dashboard())
+    browser.get("about:blank")
+    show(browser, dashboard)
+    assert text(browser, "#headline")
+
+
+def test_nothing_is_green_without_a_recent_status(browser: Any, run_dashboard: Start) -> None:
+    """All managers may be off, or this machine may have slept."""
+    state = six_hosts(time.time() - 100)
+    browser.get(run_dashboard(replace(state, services=state.status.services_health, services_at=state.status_at)).auth.link)
+    wait_until(lambda: "No manager responds" in text(browser, "#headline"))
+    save_screenshot(browser, "no-manager")
+    assert "unknown" in text(browser, "#services")
+    assert not browser.find_elements(By.CSS_SELECTOR, "#services .ok, #figures .ok, #hosts .ok")
+
+
 def test_log_panel_keeps_only_the_newest_lines(browser: Any, run_dashboard: Start) -> None:
     """A log may stay open for days."""
     show(browser, run_dashboard())

@@ -36,7 +36,11 @@ def page(name: str) -> Page:
         ("six", "ok", "Healthy"),
         ("thirty", "ok", "Healthy"),
         ("one-dead", "bad", "api and web are degraded; w2 is unreachable"),
-        ("no-primary", "bad", "No quorum: services keep running, but failover is unavailable; m1 and m2 are unreachable"),
+        (
+            "no-primary",
+            "bad",
+            "No quorum: failover is unavailable, and the state of the services is unknown; m1 and m2 are unreachable",
+        ),
         ("nothing-deployed", "off", "Nothing is deployed yet"),
         ("first-look", "off", "Checking hosts …"),
     ],
@@ -93,7 +97,7 @@ def test_unresponsive_consul_is_not_shown_as_healthy() -> None:
     )
     result = build_page(unresponsive, NOW)
     assert (result.level, result.services_at) == ("bad", NOW - 60)
-    assert "no Consul server responds" in result.headline
+    assert "No manager responds" in result.headline
     assert build_page(replace(unresponsive, status_at=NOW - 1), NOW).headline == "Healthy"
 
 
