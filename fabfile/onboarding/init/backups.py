@@ -20,6 +20,7 @@ from .storage import DATA_DIRECTORY, UPLOAD_PATH, find_sqlite_files
 
 LOCAL_KEEP = "3d"  # covers a weekend; not longer, because each hourly dump can take its full size in the repository
 _DATABASE_SETTING = re.compile(r"(?i)(?<![a-z])(db|database|sqlite)(?![a-z])")
+_EXCLUSIVE_SQLITE = r"(?i)locking_mode\W{1,5}exclusive"
 _REDIS_COMMENT = "not backed up; set backup: {every: 1d, keep: 14d} on the volume (a short stop), or false for a cache"
 
 
@@ -31,19 +32,46 @@ def is_upload_volume(volume: str, services: Services, repository: Repository, ap
         is_media_root = mount.target == DATA_DIRECTORY and DJANGO_SETTINGS in app.files
         if database_data_directory(service.image or "") or not (is_media_root or UPLOAD_PATH.search(mount.target)):
             return False
-        # A database path can be relative, so compare only the last component of the mount target.
-        if any(posixpath.basename(mount.target) in re.split(r"[^\w.-]", p) for p in _database_paths(service, repository)):
+        if any(_is_below(path, mount.target) for path in _database_paths(service, repository)):
             return False
     return True
+
+
+def is_sqlite_volume(volume: str, services: Services, repository: Repository, app: Application) -> bool:
+    """Return whether a volume has an SQLite database, and no other kind that the code or the settings name."""
+    found = False
+    for service in services:
+        for mount in (mount for mount in service.volumes if mount.source == volume and not mount.read_only):
+            code = _build_context(service, repository)
+            in_code = find_sqlite_files(code, "/", "") if code else []
+            if database_data_directory(service.image or "") or (code and next(code.search(_EXCLUSIVE_SQLITE), None)):
+                return False
+            paths = [path for path in _database_paths(service, repository) if _is_below(path, mount.target)]
+            # Other embedded databases also use the suffix .db, and allow only one process.
+            if not all("sqlite" in path.lower() or (in_code and path.strip("\"',]").endswith(".db")) for path in paths):
+                return False
+            found |= bool(paths) or (mount.target == DATA_DIRECTORY and "sqlite" in app.files.get(DJANGO_SETTINGS, ""))
+    return found
+
+
+def _is_below(path: str, target: str) -> bool:
+    """A database path can be relative, so this compares only the last component of the mount's target."""
+    return posixpath.basename(target) in re.split(r"[^\w.-]", path)
+
+
+def _build_context(service: Service, repository: Repository) -> Repository | None:
+    if build := service.image_build:
+        with suppress(OSError, InputError):  # the conversion reports a missing or refused context
+            repository.files.check_path(build.context)
+            return Repository(repository.directory / build.context, {})
+    return None
 
 
 def _database_paths(service: Service, repository: Repository) -> Iterator[str]:
     """Yield the settings and the paths in the code that may locate a database file."""
     settings = [*map("=".join, service.env.items()), *(service.command or ())]
-    if build := service.image_build:
-        with suppress(OSError, InputError):  # the conversion reports a missing or refused context
-            repository.files.check_path(build.context)
-            code = Repository(repository.directory / build.context, {})
+    if (build := service.image_build) and (code := _build_context(service, repository)):
+        with suppress(OSError, InputError):
             yield from (data.path for data in find_sqlite_files(code, "/", ""))
             settings += code.read(build.dockerfile).split()
     yield from (text for text in settings if _DATABASE_SETTING.search(text) and not re.search(r"://[^/]", text))

@@ -139,14 +139,17 @@ def test_limit_of_a_dump_command_is_stated(tmp_path: Path, driver: str, has_limi
         (compose(PICS, DB), ["web"]),
         (compose(PICS, f"{DB}, job: {{image: a, {PICS}}}"), ["web", "job"]),
         (CASES["Django and MySQL"][0], ["web"]),
-        (CASES["SQLite in the code"][0], []),
+        (CASES["SQLite in the code"][0], ["web"]),
+        (CASES["SQLite in a variable"][0], ["web"]),
+        (CASES["Django and SQLite"][0], ["web"]),
+        (CASES["SQLite in an argument"][0], []),  # Bolt and others also use the suffix .db
+        (CASES["SQLite in a variable"][0] | {"app.py": "run('PRAGMA locking_mode = EXCLUSIVE')"}, []),
+        (compose("volumes: ['a:/data', 'b:/index'], environment: {URL: 'sqlite:////data/a'}"), []),
         (compose(PICS, "cache: {image: redis}"), []),
         (compose("volumes: ['pics:/app/uploads', 'a:/data']", DB), []),
     ],
 )
-def test_uploads_beside_a_database_are_updated_start_first(
-    tmp_path: Path, files: dict[str, str], writers: list[str]
-) -> None:
+def test_uploads_and_sqlite_are_updated_start_first(tmp_path: Path, files: dict[str, str], writers: list[str]) -> None:
     _, services = describe(tmp_path, files, can_back_up=True)
     assert services["web"].get("update") == ("start-first" if writers else None)
     assert services["web"]["volumes"][0].get("writers", []) == writers
