@@ -82,12 +82,36 @@ check_compatibility() {
   [ "$found" = "$libc" ] || fail "the data was written with $found, but the image has $libc; use the same Debian release"
 }
 
+has_statistics() { [[ ${NEXUS_PG_RECIPE:-1} -ge 5 && -e /usr/lib/postgresql/$major/lib/pg_stat_statements.so ]]; }
+
+# Print the list of libraries $1 with pg_stat_statements.
+with_statistics() { if [[ $1 == *pg_stat_statements* ]]; then echo "$1"; else echo "${1:+$1,}pg_stat_statements"; fi; }
+
+# Record slow statements and long lock waits, without their values. No object is created, so dumps do not change. These
+# are in the data's own file, so that a new member copies them, and that the libraries which it already lists remain.
+add_diagnostics() {
+  local file=$PGDATA/postgresql.base.conf marker="# Added by Nexus Ops. postgres.parameters in services.yml override these."
+  [ -e "$file" ] || file=$PGDATA/postgresql.conf
+  has_statistics && [[ -e $file && -e $PGDATA/global/pg_control ]] && ! grep -qxF "$marker" "$file" || return 0
+  local libraries
+  libraries=$(postgres -C shared_preload_libraries -D "$PGDATA" -c "config_file=$file") || return 0
+  write_file "$file" "$(cat "$file")
+$marker
+shared_preload_libraries = $(literal "$(with_statistics "$libraries")")
+pg_stat_statements.track_utility = off # statements such as ALTER ROLE can contain a password
+log_lock_waits = on
+log_min_error_statement = fatal # otherwise each wait is logged with its statement's values"
+}
+
 # Patroni would ignore an invalid parameter, or retry forever. Only an exit reverts the deploy.
 check_parameters() {
   local variable name
   # Most of the log is images of whole pages, and a continuous backup costs CPU for each byte. This needs PostgreSQL 15.
   if postgres -C port -D /tmp -c config_file=/dev/null -c wal_compression=lz4 >/dev/null 2>&1; then
     export NEXUS_PG_SET_wal_compression=${NEXUS_PG_SET_wal_compression:-lz4}
+  fi
+  if has_statistics && [ -v NEXUS_PG_SET_shared_preload_libraries ]; then
+    NEXUS_PG_SET_shared_preload_libraries=$(with_statistics "$NEXUS_PG_SET_shared_preload_libraries")
   fi
   for variable in "${!NEXUS_PG_SET_@}"; do
     name=${variable#NEXUS_PG_SET_}
@@ -161,6 +185,7 @@ prepare_data() {
     echo "ALTER ROLE $ADMIN SUPERUSER REPLICATION LOGIN PASSWORD $(literal "$NEXUS_PG_ADMIN_PASSWORD")"
     [ -z "$password" ] || echo "ALTER ROLE $(identifier "$owner") PASSWORD $(literal "$password")"
   } | offline_sql "$PGDATA" >/dev/null
+  add_diagnostics
   create_extensions
 }
 
@@ -272,6 +297,7 @@ member() {
     [ "$joined" = "$NEXUS_PG_GENERATION" ] || found_generation
     rm .nexus-seed
   fi
+  add_diagnostics
   exec python3 "$program" run
 }
 

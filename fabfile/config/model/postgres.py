@@ -24,7 +24,7 @@ READY_PATH = "/ready"
 SOURCES = "postgres"  # the directory in remote_agents/
 # The version of the programs and defaults. A deployed database keeps its own until the operator updates it, or changes its
 # `image` or its number of members. 0.4.0 had the first, and did not record it.
-RECIPE = 4
+RECIPE = 5
 ARCHIVE_RECIPE = 3  # the first whose servers retain their write-ahead log for continuous backups
 TCP_RETRIES_RECIPE = 4  # the first recipe whose members limit their TCP retransmissions to a lost host
 UPDATE_COMMAND = "inv service.deploy --update-databases"

@@ -369,5 +369,6 @@ def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) 
                 lacks_version=report.wait_reason is WaitReason.MISSING_VERSION,
                 awaits_route=report.awaits_route,
                 awaits_dependency=report.wait_reason is WaitReason.DEPENDENCY_STARTING,
+                is_leader=report.is_leader,
             )
     return instances

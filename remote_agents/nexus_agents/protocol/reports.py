@@ -112,6 +112,7 @@ class InstanceReport:
     check_timed_out: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # it may only be busy
     check_status: int = field(default=0, metadata=wire(omit=True, lenient=True))  # the HTTP status of a failing check
     remark: Remark | None = field(default=None, metadata=wire(omit=True, lenient=True))
+    is_leader: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # of a replicated database
     # `route_check_for` -> the HTTP status with which this previous version has answered, or 0 if it has not.
     route_statuses: Mapping[str, int] = field(default_factory=dict, metadata=wire(omit=True, lenient=True))
     # Its check passes, but the route check has yet to. It is not `passing`, and the fields of the check describe the route.

@@ -376,6 +376,7 @@ class WorkerAgent:
             check_timed_out=self._checks.has_timed_out(name),
             check_status=self._checks.failed_status(name),
             remark=self._checks.remark(name) if spec and spec.engine else None,
+            is_leader=self._checks.is_leader(name),
             route_statuses=self._checks.route_statuses(name),
             drilled=self._restarts.is_drilled(name),
             run=self._job_runs.report(name) if spec and spec.is_job_run else None,

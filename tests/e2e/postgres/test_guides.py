@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from secrets import token_hex
 from typing import Any
@@ -47,6 +49,32 @@ def change_password(lab: Lab, name: str, role: str, secret: str) -> None:
     password = f"it's/@ {token_hex(8)}"
     enter(lab, f"{password}\n" * 2, "postgres.psql", name, "--admin", "--", "-c", rf"\password {role}")
     enter(lab, password, "secrets.set", secret, "--yes")
+
+
+def guide_sql(start: str) -> str:
+    return re.findall(rf"```sql\n *({start}.*?)```", (ROOT / "docs/guides/operate-postgres.md").read_text(), re.DOTALL)[0]
+
+
+def psql(lab: Lab, sql: str, *arguments: str) -> str:
+    argv = lab.argv("postgres.psql", *arguments)
+    return subprocess.run(argv, input=sql, text=True, cwd=ROOT, env=lab.env(), capture_output=True, check=True).stdout
+
+
+def test_slow_statements_and_lock_waits_are_found_without_their_values(database: Postgres) -> None:
+    lab, hidden = database.lab, token_hex(8)
+    database.sql("CREATE TABLE waits AS SELECT 'a' AS s")
+    with ThreadPoolExecutor() as pool:
+        update = "BEGIN; UPDATE waits SET s = 'VALUE'; SELECT pg_sleep(4); COMMIT".replace("VALUE", hidden)
+        list(pool.map(database.sql, [update] * 2))
+    database.admin_sql(f"CREATE ROLE waiting PASSWORD '{hidden}'; DROP ROLE waiting")
+    slowest, log = (
+        psql(lab, guide_sql("BEGIN"), "--admin", "--", "-d", "postgres"),
+        lab.inv_ok("logs", "db", "--since", "5m"),
+    )
+    assert ("UPDATE waits SET s = $1" in slowest, "still waiting" in log) == (True, True), slowest + log
+    assert hidden not in slowest + log + psql(lab, guide_sql("BEGIN").replace("LIMIT 10", ""), "--admin")
+    assert "waits|1" in psql(lab, guide_sql("SELECT format"), "--", "-At").split()
+    assert database.sql("DROP TABLE waits; SELECT count(*) FROM pg_extension WHERE extname = 'pg_stat_statements'") == "0"
 
 
 def test_new_database_and_its_password(database: Postgres, name: str, tmp_path: Path) -> None:

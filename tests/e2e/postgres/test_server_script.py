@@ -51,6 +51,20 @@ def test_adopted_data_keeps_its_roles_and_still_runs_with_the_images_entrypoint(
     assert output.split() == ["7", "on", "7"]
 
 
+def test_update_adds_the_statistics_once_and_keeps_other_libraries(shell: Shell) -> None:
+    output = shell("""
+        show() { serve; sql -c 'SHOW shared_preload_libraries' -c 'SHOW log_lock_waits'; stop; }
+        start sh /official.sh
+        stop
+        echo "shared_preload_libraries = 'auto_explain'" >>"$PGDATA/postgresql.conf"
+        export NEXUS_PG_RECIPE=4 && show
+        export NEXUS_PG_RECIPE=5 && show && show
+        export NEXUS_PG_SET_shared_preload_libraries=pg_prewarm NEXUS_PG_SET_log_lock_waits=off && show
+    """)
+    updated = ["auto_explain,pg_stat_statements", "on"]
+    assert output.split() == ["auto_explain", "off", *updated, *updated, "pg_prewarm,pg_stat_statements", "off"]
+
+
 def test_data_from_another_c_library_is_not_adopted(shell: Shell) -> None:
     output = shell("""
         start sh /official.sh

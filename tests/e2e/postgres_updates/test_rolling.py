@@ -16,7 +16,11 @@ MEMBERS = ["db-1", "db-2", "db-3"]
 
 @contextmanager
 def taking_turns(database: Postgres) -> Iterator[None]:
-    """Assert from the logs that each member stopped once in the block, and was ready again before the next one stopped."""
+    """Assert from the logs that each member stopped once in the block, and was ready again before the next one stopped.
+
+    The leader must be the last.
+    """
+    leader = database.in_member(database.leader(), "printenv", "NEXUS_SERVICE").strip()
     with Writer(database) as writer:
         since = time.strftime("%Y-%m-%d %H:%M:%S")
         yield
@@ -35,7 +39,7 @@ def taking_turns(database: Postgres) -> Iterator[None]:
             stopped, awaited = [*stopped, member], ["Started", ": ready"]
         elif awaited and member == stopped[-1] and awaited[0] in line["message"]:
             awaited.pop(0)
-    assert sorted(stopped) == MEMBERS, logs
+    assert (sorted(stopped), stopped[-1]) == (MEMBERS, leader), logs
 
 
 def wait_for_limit(database: Postgres, limit: int) -> None:

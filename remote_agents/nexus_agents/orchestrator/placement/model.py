@@ -92,6 +92,7 @@ class Instance:
         lacks_version: Its source, its local image, a secret or a file is not on the host.
         awaits_route: Only the route check fails, so it may be serving other pages.
         awaits_dependency: It has not started, because a dependency is starting on its host.
+        is_leader: It is the member of a database that takes the writes.
     """
 
     revision: str
@@ -103,6 +104,7 @@ class Instance:
     lacks_version: bool = False
     awaits_route: bool = False
     awaits_dependency: bool = False
+    is_leader: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,8 +63,10 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
     }
     deferred: list[Action] = []
     order = _by_priority(observed, desired, assigned) if memory.is_limited else sorted(desired)
-    # Environments get what is left. A service that is held or delayed has reserved its memory by then.
-    for name in sorted(order, key=lambda name: desired[name].app in observed.environments):
+    leaders = {name for (name, _), instance in observed.instances.items() if instance.is_leader}
+    # Environments get what is left. A service that is held or delayed has reserved its memory by then. A database's leader
+    # stops after its standbys, so that an update moves it only once.
+    for name in sorted(order, key=lambda name: (desired[name].app in observed.environments, name in leaders)):
         service = desired[name]
         if service.volumes:
             volume_plan = volume_planner.plan(service)

@@ -144,3 +144,16 @@ def test_restart_of_a_newly_unready_member_is_delayed_but_not_blocked() -> None:
     assert not plan.waiting
     cluster.recent.remove("w1")
     assert [(action.kind, action.host) for action in cluster.plan().actions] == [("remove", "w1")]
+
+
+@pytest.mark.parametrize("event", ["r2", "restart"])
+@pytest.mark.parametrize("leader", MEMBERS)
+def test_leader_stops_last(leader: str, event: str) -> None:
+    cluster, stopped = Cluster(), []
+    cluster.apply(event, leader)
+    for host in [*MEMBERS] * 20:
+        if leader not in stopped:
+            cluster.reported[leader] = replace(cluster.reported[leader], is_leader=True)
+        stopped += [action.host for action in cluster.plan().actions if action.host not in stopped]
+        cluster.apply("sync", host)
+    assert (sorted(stopped), stopped[-1]) == (sorted(MEMBERS), leader)
