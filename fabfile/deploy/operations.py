@@ -44,7 +44,7 @@ from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
 from .data_risks import find_deploy_risks
-from .outcome import check_application_works, is_failure
+from .outcome import check_application_works, describe_other_services, is_failure
 from .plan.dns import diff_records
 from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
@@ -294,7 +294,8 @@ def apply_deploy(session: Session, plan: DeployPlan, request: DeployRequest) -> 
         )
     has_failed = bool(application and any(is_failure(application, finding) for finding in findings))
     if plan.has_changes or not (application and application.affects_services):  # a retry has reported its own result
-        print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")
+        others = describe_other_services(session, application) if plan.hosts and plan.hosts.has_changes else ""
+        print_message(f"{_describe_result(plan, findings, others)} ({progress.seconds:.1f} s)")
     if application and has_failed:
         print_time_before_release(session, application)
         raise Exit(code=1)
@@ -308,10 +309,11 @@ def _subject(plan: DeployPlan) -> str:
     return "services" if name == DEFAULT_APP else f"application {name}"
 
 
-def _describe_result(plan: DeployPlan, findings: Collection[UrlFinding]) -> str:
+def _describe_result(plan: DeployPlan, findings: Collection[UrlFinding], others: str) -> str:
+    """`others` is the result of `describe_other_services`."""
     count = len(plan.hosts.host_plans if plan.hosts else plan.observed.facts)
     urls = {(finding.target.route.domain, finding.target.route.path) for finding in findings}
-    problem = f"but {pluralize(len(urls), 'URL')} did not pass the check" if urls else ""
+    problem = f"but {pluralize(len(urls), 'URL')} did not pass the check" if urls else others and f"but {others}"
     if plan.has_changes:
         changed = f"{len(plan.changed_hosts)} of {count} hosts" if plan.hosts and plan.changed_hosts else _subject(plan)
         return f"deployed: {changed} changed, {problem or 'verified'}"

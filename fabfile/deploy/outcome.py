@@ -10,12 +10,15 @@ from nexus_agents.protocol import naming
 from nexus_agents.protocol.rollouts import start_period_of
 from nexus_agents.protocol.service_health import Availability
 
+from ..common.errors import HostError
+from ..common.formatting import join_truncated
 from ..config.model.cluster import Cluster
 from ..config.model.service import Service
 from ..config.placement.dependencies import find_dependencies
 from ..health.blocked_paths import with_blocked_paths
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
+from ..health.queries import fetch_services_health
 from ..health.services import ServicesHealth
 from ..health.url_checks import STARTING_PROBLEMS, UrlFinding, UrlProblem, UrlTarget, check_urls, served_routes, url_targets
 from ..health.wait import poll_services
@@ -90,6 +93,15 @@ def check_application_works(
     if any(finding.target.start_period for finding in by_service):
         print_message(f"hint: {ROUTE_CHECK_HINT}")
     return findings
+
+
+def describe_other_services(session: Session, plan: ApplicationPlan | None) -> str:
+    """After a change to the hosts, return a clause about the services outside `plan` that are down, or an empty string."""
+    try:
+        down = sorted(down_services(fetch_services_health(session)) - (plan.after.specs.keys() if plan else set()))
+    except HostError:
+        return "the state of the services is unknown"
+    return f"{join_truncated(down, 3)} {'is' if len(down) == 1 else 'are'} down" if down else ""
 
 
 def _checked_services(plan: ApplicationPlan, named: Collection[str]) -> set[str]:

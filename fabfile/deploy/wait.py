@@ -17,7 +17,7 @@ from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind
 
-from ..common.formatting import sanitize_line
+from ..common.formatting import join_truncated, sanitize_line
 from ..config.model.service import Service, Services, startup_allowance
 from ..config.model.versions import has_moved_tag
 from ..health import wait as health_wait
@@ -36,6 +36,7 @@ from .release_commands import show_failed_release_commands
 WATCH_PERIOD = 5.0  # seconds
 # `during_watch` is called this long before the watch period ends. An earlier URL check would miss late errors.
 _FINAL_WATCH = 1.5  # seconds
+_MAX_NAMES = 8
 ROUTE_CHECK_HINT = (
     "if that page is meant to fail, set check.route to another path or false; if it is slow, raise check.start_period"
 )
@@ -133,10 +134,7 @@ def wait_for_services(
     postponed = [s for s in observer.services if s.postponed_reason and (s.name in updated or not allow_postponed)]
     if is_ready and not (observer.failed or observer.crashes.crashed or postponed):
         if len(services):
-            idle = ", ".join(s.name for s in observer.services if s.is_stopped or s.deferred_by)
-            print_message(
-                f"Stopped or waiting: {idle}. All other services are ready." if idle else "All services are ready."
-            )
+            print_message(describe_readiness(observer.services, observer.health))
         return observer.health
     for service in observer.services:
         if (record := observer.failed.get(service.name)) and record.reverted_with:
@@ -158,6 +156,18 @@ def wait_for_services(
         show_failed_release_commands(session, changed)
         _report_not_ready(session, observer, desired)
     raise Exit(code=1)
+
+
+def describe_readiness(awaited: Sequence[ServiceHealth], health: ServicesHealth) -> str:
+    """Return the result of a successful wait. It also covers the other services, which were observed but not awaited."""
+    names = {service.name for service in awaited}
+    idle = [s.name for s in health.services if s.is_stopped or s.deferred_by]
+    unready = [
+        s.name for s in health.services if s.name not in {*names, *idle} and (s.verdict.lacks_instances or s.waiting_reason)
+    ]
+    groups = {"Stopped or waiting": idle, "Not ready": unready}
+    exceptions = "".join(f"{label}: {join_truncated(group, _MAX_NAMES)}. " for label, group in groups.items() if group)
+    return f"{exceptions}All other services are ready." if exceptions else "All services are ready."
 
 
 def _warn_of_absent_members(observer: _Observer) -> None:

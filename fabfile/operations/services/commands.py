@@ -169,9 +169,10 @@ def scale(
             else ()
         )
         accepted = review_risks(risks, accept_risk, yes=yes)
+        if is_changed := spec != application.specs[name]:
+            confirm(f"Scale {name} to {instances} in {cluster.name}{accepted}?", yes)
         with _scaling_checkout(cluster, spec):
-            if spec != application.specs[name]:
-                confirm(f"Scale {name} to {instances} in {cluster.name}{accepted}?", yes)
+            if is_changed:
                 scaled = application.with_spec(spec)
                 changes.publish_service(session, name, application, scaled, f"service.scale {name} {count}")
         # The cluster has the new count, so a failed wait must not revert the file.

@@ -54,6 +54,7 @@ from ....session.workspace.vault.service_secrets import (
 )
 from ....session.workspace.vault.store import Vault
 from .. import rotation
+from ..continuity import expecting_recovery
 from ..project_secrets import fetch_deployed_users, load_project_secrets
 
 ROTATION_KINDS = ("gossip", "tokens", "certs", "mesh")
@@ -91,9 +92,10 @@ def rotate(
     def deploy() -> None:
         run_deploy(cluster, DeployRequest(command=f"secrets.rotate {kind}", hosts=cluster.hosts, yes=True))
 
-    getattr(rotation, kind)(cluster, ClusterVault(cluster), deploy, print_message)
-    record_rotation(cluster.state, kind)
-    push_history(cluster)
+    with expecting_recovery(cluster, f"{kind}: rotated"):
+        getattr(rotation, kind)(cluster, ClusterVault(cluster), deploy, print_message)
+        record_rotation(cluster.state, kind)
+        push_history(cluster)
     print_message(f"{kind}: rotated")
 
 
