@@ -22,6 +22,7 @@ OPTIONAL_POSITIONALS = {
     "pause": (0, "--host"),
     "postgres.psql": (0, "--name"),
     "postgres.switchover": (0, "--name"),
+    "requests": (0, "--service"),
     "resume": (0, "--host"),
     "volume.backup": (1, "--file"),
     "volume.restore": (1, "--file"),

@@ -37,6 +37,7 @@ _COMMANDS = {
     "audit": "observe.monitoring.commands:audit",
     "dashboard": "observe.dashboard.commands:dashboard",
     "logs": "observe.monitoring.logs:logs",
+    "requests": "observe.monitoring.requests:requests",
     "metrics": "observe.monitoring.commands:metrics",
     "alerts.list": "observe.monitoring.commands:list_",
     "alerts.test": "observe.monitoring.commands:send_test",

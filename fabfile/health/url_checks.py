@@ -168,7 +168,7 @@ def url_targets(
     for host in balancers:
         own = facts[host.name].external_addresses() if host.name in facts else ()
         addresses.update(ip for ip in (*host.public, host.advertise, *own) if ip)
-    first = resolved[0] or []
+    first, asked = resolved[0] or [], {name for route in routes if route.ask for name in route.domains if "*." in name}
     is_lab = cluster.is_lab or any(ip_address(ip).is_loopback or ip_address(ip) in _TEST_NETWORK for ip in first)
     public = () if is_lab else sorted(balancers[0].public, key=lambda ip: ":" in ip)
     return [
@@ -184,6 +184,7 @@ def url_targets(
             has_proxy=bool(cluster.trusted_proxies),
         )
         for route in routes
+        if route.domain not in asked  # no name is known that the service allows
     ]
 
 

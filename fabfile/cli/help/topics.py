@@ -131,6 +131,12 @@ _MONITORING = (
         ["web --follow", "--since 1h --priority err", "--unit caddy --hosts lb1"],
         values={"service": "NAMES", "unit": "UNITS"},
     ),
+    Entry(
+        "requests",
+        "Show requests, or the slowest paths",
+        ["web --follow", "--status 5xx --since 1h", "--slower-than 1s", "--top"],
+        values={"service": "NAME"},
+    ),
     Entry("dashboard", "Open a live dashboard in the browser", ["", "--read-only --port 9000"]),
     Entry("events", "Show elections, placements, moves and scaling", ["--lines 20", "--follow"]),
     Entry("audit", "Show who changed what, and when", ["--since 7d"]),

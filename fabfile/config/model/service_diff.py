@@ -48,6 +48,7 @@ SPEC_KEYS |= dict.fromkeys(("engine", "group", "prefer_local"), "postgres")
 _ROUTE_KEYS = {
     "accounts": "basic_auth",
     "aliases": "domain",
+    "ask": "tls.ask",
     "custom_certificate": "tls",
     "static_sha256": "static",
 }
@@ -113,7 +114,9 @@ def _describe_waits(spec: ServiceSpec, changed: set[str]) -> str:
 
 def _describe_order(spec: ServiceSpec, service: Service) -> str:
     if spec.is_member:
-        return "one member at a time"
+        return "one member at a time, the leader last; writes pause when it hands over"
+    if spec.engine and spec.in_place:
+        return "the database restarts; reads and writes pause"
     if spec.in_place:
         is_default = service.stop_first_reason and not service.update
         return f"stop-first because of {service.stop_first_reason}" if is_default else "stop-first"
@@ -131,7 +134,7 @@ def _describe_alternative(spec: ServiceSpec, service: Service) -> str:
     """Name start-first for a web service that stops first only because of its volumes."""
     if not (spec.in_place and service.all_routes and service.has_only_volume_constraints):
         return ""
-    return "; requests wait meanwhile (`update: start-first` and `writers` avoid that; unsafe for a database's files)"
+    return "; requests wait meanwhile (`update: start-first` and `writers` avoid that, for uploads and SQLite)"
 
 
 def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) -> str:

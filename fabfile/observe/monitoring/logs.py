@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
+from typing import NoReturn
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -15,7 +16,7 @@ from rich.text import Text
 
 from nexus_agents.protocol import naming
 
-from ...common.errors import InputError
+from ...common.errors import HostError, InputError
 from ...common.formatting import format_local_time, quote_value
 from ...config.yaml.schema import did_you_mean
 from ...session.console.command import command
@@ -25,19 +26,17 @@ from ...session.console.options import parse_comma_list
 from ...session.console.output import print_errors, print_message
 from ...session.console.terminal import create_console
 from ...session.context import Session
+from ...session.ssh.follow import HostReconnected
 from ...session.ssh.journal import (
-    HostReconnected,
     JournalLine,
     JournalQuery,
-    JournalResult,
     follow_journals_in_order,
     parse_time_option,
     read_journals,
 )
+from ...session.ssh.log_levels import PRIORITIES
 from ...session.ssh.queries import find_unit
 
-# Syslog severity names, indexed by number: https://www.rfc-editor.org/rfc/rfc5424#section-6.2.1
-PRIORITIES = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
 _ERROR_PRIORITY, _WARNING_PRIORITY = 3, 4
 _SERVICE_UNIT_PREFIX = "nexus-svc-"  # stripped, so that a service's unit is shown as the service name
 _CLUSTER_UNITS = ["nexus-*", "consul.service", "caddy.service"]
@@ -47,7 +46,7 @@ _HELP = {
     "since": "show lines since a duration ago (10m, 2h) or a local time ('2026-01-31 09:30')",
     "until": "show lines up to this time, in the same format as --since",
     "grep": "show only lines that match this regular expression; case-insensitive if all lower case",
-    "priority": "minimum priority: err, warning, notice, info, debug",
+    "priority": "minimum priority: err, warning, notice, info, debug; a service's line has the level that it names",
     "lines": "number of lines (default: 100, or all with --since)",
     "follow": "stream new lines until Ctrl-C",
     "json": "print one JSON object per line: at, host, app, unit, message, priority",
@@ -166,7 +165,7 @@ def _show_logs(
     services = [resolve_service(cluster, name, env) for name in services]
     sources = (*services, *fetch_member_names(cluster, services))
     if prefers_application and not (services or units) and (env or not cluster.has_hosts_file):
-        sources = _own_services(fetch_service_scope(cluster, env))
+        sources = own_services(fetch_service_scope(cluster, env))
     query = replace(
         query, units=[*(unit for name in sources for unit in naming.service_units(name)), *units] or _CLUSTER_UNITS
     )
@@ -186,14 +185,14 @@ def _show_logs(
             view.show(line)
         print_errors(*result.errors)
         if follow:
-            _follow_logs(session, query, result, started, view)
+            show_followed(follow_journals_in_order(session, query, result, started), view.show)
         if result.errors:  # some lines may be missing
             raise Exit(code=1)
         if not result.lines:
             _report_no_lines(session, units)
 
 
-def _own_services(scope: NameScope) -> tuple[str, ...]:
+def own_services(scope: NameScope) -> tuple[str, ...]:
     """Return the application's deployed services. Raises InputError if there are none."""
     if names := tuple(name for name, owner in scope.owners.items() if owner == scope.app):
         return names
@@ -222,15 +221,15 @@ def _build_log_query(units: list[str], lines: int, since: str, until: str, grep:
     return JournalQuery(units, limit, parse_time_option(since), grep, parse_time_option(until, "--until"), priority)
 
 
-def _follow_logs(session: Session, query: JournalQuery, result: JournalResult, started: float, view: LogView) -> None:
-    """Print new lines until Ctrl-C. Exit with code 1 if every host rejects the query."""
-    for event in follow_journals_in_order(session, query, result, started):
-        if isinstance(event, JournalLine):
-            view.show(event)
-        elif isinstance(event, HostReconnected):
+def show_followed[T](events: Iterable[T | HostError | HostReconnected], show: Callable[[T], None]) -> NoReturn:
+    """Print the events of `follow_in_order` until Ctrl-C. Exit with code 1 if every host rejects the query."""
+    for event in events:
+        if isinstance(event, HostReconnected):
             print_message(f"{event.host}: reconnected, following its logs again")
-        else:
+        elif isinstance(event, HostError):
             print_errors(event)
+        else:
+            show(event)
     raise Exit(code=1)
 
 

@@ -493,8 +493,8 @@ def _resolve_wildcard_domains(services: Iterable[ServiceDraft]) -> None:
         if wildcards and "tls" not in draft.keys:
             draft.note_decision(
                 "domain",
-                f"{', '.join(wildcards)}: set tls: {{certificate: FILE, key: KEY}}, because the load balancers "
-                "cannot obtain wildcard certificates",
+                f"{', '.join(wildcards)}: set tls: {{certificate: FILE, key: KEY}} or {{ask: PATH}}, because the load "
+                "balancers cannot obtain wildcard certificates",
                 required=True,
             )
         if "*" not in names:

@@ -28,7 +28,7 @@ program_name = "inv"  # cli.program sets this to "nexus" in an installed copy
 _SUGGESTED_COMMAND = re.compile(
     r"(?<![\w./-])(\./)?inv (?=(--help|--list|add-worker|alerts|app|audit|bench|chaos|consul|dashboard|demo|deploy|destroy"
     r"|consul-ui|detect|docs|doctor|events|host|init|lab|logs|metrics|outdated|pause|plan|postgres|resume|secrets|service"
-    r"|access|recover|snapshot|status|takeover|test|trust|unlock|upgrade|verify|volume)(?![\w-]))"
+    r"|access|recover|requests|snapshot|status|takeover|test|trust|unlock|upgrade|verify|volume)(?![\w-]))"
 )
 environment = ""  # the running command's --env
 # Without --env, these would act on the application itself, which is usually production.
@@ -65,8 +65,9 @@ def print_errors(*errors: NexusError) -> None:
         if isinstance(error, MultipleErrors):
             print_errors(*error.errors)
             continue
+        is_declined = isinstance(error, RefusedError) and error.reason is Refusal.NOT_CONFIRMED
         for line in error.message.splitlines():
-            print_message(f"error: {line}")
+            print_message(line if is_declined else f"error: {line}")
         if isinstance(error, ApplyError) and error.log:
             for line in error.log.splitlines():
                 print_message(f"  | {line}")

@@ -10,32 +10,27 @@ import json
 import math
 import re
 import time
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from heapq import heappop, heappush
-from itertools import count
-from queue import Empty, Queue
-from threading import Thread
 from typing import Any
 
 from nexus_agents.protocol import calls
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.call_messages import Options
 
+from ...common.concurrency import start_in_background
 from ...common.errors import HostError, InputError, parsing_host_data
 from .execute import CommandResult
 from .fleet import for_each_host
+from .follow import RETRY_INTERVAL, HostReconnected, follow_in_order
 from .host_call import stream_call
+from .log_levels import PRIORITIES, named_priority, priority_pattern
 from .remote import Remote
 
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_MAX_QUEUED_LINES = 1000  # a full queue applies backpressure to the hosts
 _OUTPUT_FIELDS = "MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT,NEXUS_SERVICE,NEXUS_APP"  # journalctl always prints some more
 INFO_PRIORITY = 6  # the syslog priority assumed for a line that has none
-REORDER_DELAY = 0.5  # seconds that a line may arrive late and still be shown in order
-_RETRY_INTERVAL = 3.0  # seconds between attempts to reach a host
 _TIMEOUT_EXIT_CODE = 124  # `timeout` stopped journalctl
 
 
@@ -108,16 +103,6 @@ class JournalResult:
     cursors: dict[str, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class HostReconnected:
-    """An event: the host is reachable again, and its journal resumes where it left off."""
-
-    host: str
-
-
-JournalEvent = JournalLine | HostError | HostReconnected
-
-
 def parse_time_option(text: str, name: str = "--since") -> str:
     """Convert a duration (`10m`, `1h30m`) or a local time to a journalctl time that is valid in any time zone.
 
@@ -143,13 +128,25 @@ def read_journals(fleet: Iterable[Remote], query: JournalQuery) -> JournalResult
     newest_first = query.lines is not None
     options += [f"--lines={query.lines}", "--reverse"] if newest_first else []
 
-    def read_host(remote: Remote) -> list[JournalLine]:
-        result = stream_call(remote, calls.READ_JOURNAL, query.request(*options))
+    def read(remote: Remote, part: JournalQuery) -> list[JournalLine]:
+        result = stream_call(remote, calls.READ_JOURNAL, part.request(*options))
         # With --grep, journalctl exits with 1 and prints no error if nothing matches.
         if result.code and (stderr := result.stderr.strip()) and not is_no_data_error(stderr):
             raise journalctl_error(remote, stderr)
         lines = [_parse_line(remote.host.name, text) for text in result.stdout.decode("utf-8", "replace").split("\n")[:-1]]
         return lines[::-1] if newest_first else lines
+
+    def read_host(remote: Remote) -> list[JournalLine]:
+        if not (lowest := query.priority) or PRIORITIES.index(lowest) >= INFO_PRIORITY:
+            return read(remote, query)
+        # The journal has all output of a program as `info`, and journalctl cannot select one kind of line or another.
+        by_text = start_in_background(
+            lambda: read(remote, replace(query, priority="", grep=priority_pattern(lowest, query.grep)))
+        )
+        lines = {line.cursor: line for line in (*read(remote, query), *by_text.result())}
+        return sorted(
+            (line for line in lines.values() if line.priority <= PRIORITIES.index(lowest)), key=lambda line: line.at
+        )
 
     by_host, errors = for_each_host(fleet, read_host)
     merged = sorted((line for lines in by_host.values() for line in lines), key=lambda line: (line.at, line.host))
@@ -185,146 +182,45 @@ def _parse_line(host: str, text: str) -> JournalLine:
             at=at.timestamp(),
             unit=str(entry.get("UNIT") or entry.get("_SYSTEMD_UNIT") or "").removesuffix(".service"),
             message=str(message or ""),
-            priority=_parse_priority(entry),
+            priority=_parse_priority(entry, str(message or "")),
             cursor=str(entry.get("__CURSOR") or ""),
             app=str(entry.get("NEXUS_APP") or DEFAULT_APP) if entry.get("NEXUS_SERVICE") else None,
         )
 
 
-def _parse_priority(entry: dict[str, Any]) -> int:
+def _parse_priority(entry: dict[str, Any], message: str) -> int:
+    """Return the entry's priority. For a service's output, that is the level that the line names, if it is more severe."""
     value = entry.get("PRIORITY")
-    return int(value) if isinstance(value, str) and re.fullmatch("[0-7]", value) else INFO_PRIORITY
-
-
-class ReorderBuffer[T]:
-    """A buffer that delays lines briefly, so that earlier lines from other hosts can arrive and be emitted first.
-
-    The caller supplies all times: `at` is by the hosts' clocks, and `now` is by the caller's monotonic clock.
-
-    Args:
-        delay: Seconds to hold each line.
-    """
-
-    def __init__(self, delay: float) -> None:
-        self._hold, self._numbers = delay, count()
-        self._by_time: list[tuple[tuple[float, int], T]] = []
-        self._by_arrival: deque[tuple[float, tuple[float, int]]] = deque()  # each line's release time and sort key
-
-    def add(self, at: float, line: T, now: float) -> None:
-        """Add a line. Lines with the same timestamp keep their arrival order."""
-        sort_key = (at, next(self._numbers))
-        heappush(self._by_time, (sort_key, line))
-        self._by_arrival.append((now + self._hold, sort_key))
-
-    def pop_ready(self, now: float) -> list[T]:
-        """Remove and return the lines whose delay has passed, and all lines older than those, in time order."""
-        last, lines = (-math.inf, 0), []
-        while self._by_arrival and self._by_arrival[0][0] <= now:
-            last = max(last, self._by_arrival.popleft()[1])
-        while self._by_time and self._by_time[0][0] <= last:
-            lines.append(heappop(self._by_time)[1])
-        return lines
-
-    def seconds_until_ready(self, now: float) -> float | None:
-        """Return the seconds until the next line is ready, or None if the buffer is empty."""
-        return max(0.0, self._by_arrival[0][0] - now) if self._by_time else None
+    priority = int(value) if isinstance(value, str) and re.fullmatch("[0-7]", value) else INFO_PRIORITY
+    return min(priority, named_priority(message)) if entry.get("NEXUS_SERVICE") else priority
 
 
 def follow_journals_in_order(
     remotes: Iterable[Remote], query: JournalQuery, initial: JournalResult, started_at: float
-) -> Iterator[JournalEvent]:
-    """Yield new lines in time order, reconnecting to hosts that are lost.
-
-    Each outage yields one HostError, and one HostReconnected when it is over. The iterator ends only if journalctl rejects
-    the query on every host.
+) -> Iterator[JournalLine | HostError | HostReconnected]:
+    """Yield the events of `follow_in_order`. The iterator ends only if journalctl rejects the query on every host.
 
     Args:
         initial: The result of `read_journals` to continue from.
         started_at: The monotonic time at which that read started.
     """
-    hosts = list(remotes)
-    events = Queue[JournalEvent | None](_MAX_QUEUED_LINES)
-    buffer = ReorderBuffer[JournalEvent](REORDER_DELAY)
-    disconnected = {error.host for error in initial.errors}
+    cursors = dict(initial.cursors)
 
-    def follow_host(remote: Remote) -> None:
-        name = remote.host.name
-        _JournalFollower(remote, query, events.put, initial.cursors.get(name, ""), started_at, name in disconnected).follow()
+    def read(remote: Remote, emit: Callable[[JournalLine], None]) -> CommandResult:
+        def handle_line(text: str) -> None:
+            line = _parse_line(remote.host.name, text)
+            if line.priority <= PRIORITIES.index(query.priority or PRIORITIES[-1]):
+                emit(line)
+            cursors[line.host] = line.cursor
 
-    def follow_all() -> None:
-        try:
-            for_each_host(hosts, follow_host, lambda _, error: events.put(error), limit=len(hosts))
-        finally:
-            events.put(None)
+        cursor, seconds = cursors.get(remote.host.name), math.ceil(time.monotonic() - started_at)
+        request = replace(query, priority="").request(f"--after-cursor={cursor}" if cursor else f"--since=-{seconds}s")
+        return stream_call(remote, calls.FOLLOW_JOURNAL, request, on_line=handle_line)
 
-    Thread(target=follow_all, daemon=True).start()
-    ended = False
-    while not ended:
-        try:
-            item = events.get(timeout=buffer.seconds_until_ready(time.monotonic()))
-        except Empty:
-            pass
-        else:
-            ended = item is None
-            if isinstance(item, JournalLine):
-                buffer.add(item.at, item, time.monotonic())
-            elif item is not None:
-                yield item
-        yield from buffer.pop_ready(math.inf if ended else time.monotonic())
-
-
-class _JournalFollower:
-    """A follower of one host's journal that survives lost connections and reboots."""
-
-    def __init__(
-        self,
-        remote: Remote,
-        query: JournalQuery,
-        emit: Callable[[JournalEvent], object],
-        cursor: str,
-        started_at: float,
-        disconnected: bool,
-    ) -> None:
-        self._remote, self._query, self._emit = remote, query, emit
-        self._cursor, self._started_at, self._disconnected = cursor, started_at, disconnected
-
-    def follow(self) -> None:
-        """Follow the journal indefinitely. Raises HostError if journalctl rejects the query."""
-        while True:
-            try:
-                self._remote.open()
-                if self._disconnected:
-                    self._emit(HostReconnected(self._remote.host.name))
-                    self._disconnected = False
-                result = stream_call(self._remote, calls.FOLLOW_JOURNAL, self._request(), on_line=self._handle_line)
-            except HostError as error:
-                self._handle_disconnect(error)
-            else:
-                self._handle_exit(result)
-
-    def _request(self) -> Options:
-        """Return the request that resumes after the last line read or, without one, from the start of the initial read."""
-        seconds = math.ceil(time.monotonic() - self._started_at)
-        start_option = f"--after-cursor={self._cursor}" if self._cursor else f"--since=-{seconds}s"
-        return self._query.request(start_option)
-
-    def _handle_line(self, text: str) -> None:
-        line = _parse_line(self._remote.host.name, text)
-        self._emit(line)
-        self._cursor = line.cursor
-
-    def _handle_exit(self, result: CommandResult) -> None:
-        if result.connection_lost:
-            self._handle_disconnect(
-                HostError(self._remote.host.name, "the connection was lost; following resumes when the host is back")
-            )
-        elif is_no_data_error(result.stderr):
-            time.sleep(_RETRY_INTERVAL)
+    def check(remote: Remote, result: CommandResult) -> None:
+        if is_no_data_error(result.stderr):
+            time.sleep(RETRY_INTERVAL)
         elif result.code != _TIMEOUT_EXIT_CODE:
-            raise journalctl_error(self._remote, result.stderr)
+            raise journalctl_error(remote, result.stderr)
 
-    def _handle_disconnect(self, error: HostError) -> None:
-        if not self._disconnected:
-            self._emit(error)
-        self._disconnected = True
-        time.sleep(_RETRY_INTERVAL)
+    return follow_in_order(remotes, read, check, {error.host for error in initial.errors})

@@ -54,6 +54,7 @@ RULES = (
     # The state of the application's services.
     Rule(calls.READ_JOURNAL, partial(services.read_journal, calls.READ_JOURNAL)),
     Rule(calls.FOLLOW_JOURNAL, partial(services.read_journal, calls.FOLLOW_JOURNAL)),
+    Rule(calls.READ_REQUESTS, services.read_requests),
     Rule(calls.FAILURE_LOG, services.failure_log),
     Rule(calls.WORKER_STATS, services.worker_stats),
     Rule(calls.QUERY_MEMBER, services.query_member),

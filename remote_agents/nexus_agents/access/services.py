@@ -26,6 +26,7 @@ from ..protocol.call_messages import Container, ContainerScan, Instance, Instanc
 from ..protocol.call_rows import Shell
 from ..protocol.codec import encode, try_decode, try_from_data
 from ..protocol.monitoring import WorkerStats
+from ..protocol.requests import RequestQuery
 from . import journal
 from .artifacts import has_failing_pull, list_own_sources
 from .caller import Caller
@@ -79,6 +80,13 @@ def show_lock(_caller: Caller, _: None) -> int:
 def read_journal(row: Shell[Any], caller: Caller, request: Options) -> int:
     """Print the journal entries of the application's services."""
     return journal.print_entries(row, journal.checked_options(request.options, caller.scope.services), caller.app)
+
+
+def read_requests(caller: Caller, query: RequestQuery) -> int:
+    """Print the requests to the application's services."""
+    for name in query.services or ("",):
+        caller.service(name)
+    return subprocess.run(agents_command("requests"), input=encode(query) + b"\n", check=False).returncode
 
 
 def _service_of(caller: Caller, instance: str) -> str:

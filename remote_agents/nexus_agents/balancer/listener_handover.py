@@ -39,8 +39,9 @@ def with_shutdown_delay(config: Json) -> Json:
     servers = {
         scheme: {**server, "listen": [*server["listen"], f"{address}:{http[scheme + '_port']}"]}
         for scheme, server in http["servers"].items()
+        if f"{scheme}_port" in http
     }
-    delayed = {**http, "shutdown_delay": f"{SHUTDOWN_DELAY}s", "servers": servers}
+    delayed = {**http, "shutdown_delay": f"{SHUTDOWN_DELAY}s", "servers": {**http["servers"], **servers}}
     return {**config, "apps": {**config["apps"], "http": delayed}}
 
 

@@ -143,6 +143,8 @@ def normalize_route(route: routes.Route) -> Route:
         raise InvalidRouteError(f"timeout: {_short_repr(route.timeout)} is out of range (0-{MAX_TIMEOUT:.0f} s)")
     if route.port is not None and not 0 < route.port < 65536:
         raise InvalidRouteError(f"port: {_short_repr(route.port)} is out of range (1-65535)")
+    if route.ask and not (_PATH.fullmatch(route.ask.lower().rstrip("/")) and route.ask.startswith("/")):
+        raise InvalidRouteError(f"tls.ask: {_short_repr(route.ask)} is not a valid path")
     domain, path, headers = _parse_domain(route.domain), _parse_path(route.path), _parse_headers(route.headers)
     aliases = tuple(sorted({_parse_domain(name) for name in route.aliases} - {domain}))
     values = {name: getattr(route, name) for name in _FIELDS}

@@ -214,6 +214,10 @@ RUN_ON_HOST = Stream(
     max_output=0,
 )
 
+READ_REQUESTS = Stream(  # a follower ends by itself, because sshd may not notice that the operator is gone
+    "requests", "balancer.requests.main", lambda: lazy.requests.RequestQuery, timeout=120, max_output=1 << 27
+)
+
 # Deploy keys.
 CHECK_SSHD = Call(
     "access-check", "access.sshd", lambda: NoneType, lambda: tuple[str, ...], subject="sshd's settings", repeat=True

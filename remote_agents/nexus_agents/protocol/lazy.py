@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from . import ownership as ownership
     from . import peers as peers
     from . import reports as reports
+    from . import requests as requests
     from . import responses as responses
     from . import restores as restores
     from . import rollouts as rollouts

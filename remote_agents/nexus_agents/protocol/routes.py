@@ -73,6 +73,7 @@ class Route(Extensible):
     share: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # path -> the application that may serve it
     owner: str = field(default="", metadata=OPTIONAL)  # of the domain, if that is another application; see `shared_paths`
     custom_certificate: str = field(default="", metadata=OPTIONAL)  # the digest of its file
+    ask: str = field(default="", metadata=OPTIONAL)  # the path at which the service allows a name to get a certificate
     maintenance: bool | str | None = field(default=None, metadata=OPTIONAL)  # True for the default page, or HTML
     window: MaintenanceWindow | None = field(default=None, metadata=OPTIONAL)
     static_sha256: str | None = field(default=None, metadata=OPTIONAL)

@@ -136,6 +136,7 @@ def test_other_calls_are_refused(gate: Gate, host: str) -> None:
         "journal --unit=consul.service",
         "journal NEXUS_SERVICE=hello",
         "journal NEXUS_SERVICE=shop_web + _UID=0",
+        "requests",
         "restart hello",
         "restart shop_web",
         "inspect-image postgres:1/../x",

@@ -57,7 +57,10 @@ def test_holder_ships_every_kind_of_code(holder: Repository, operator: Repositor
 
 
 def test_holder_sees_and_operates_only_its_application(holder: Repository, services_lab: Lab) -> None:
-    shown = "".join(holder.inv_ok(*command.split()) for command in ("status", "status --json", "events", "service.list"))
+    assert page("hello.lab.test")
+    commands = ("status", "status --json", "events", "service.list", "requests", "requests --top")
+    shown = "".join(holder.inv_ok(*command.split()) for command in commands)
+    assert "GET site.shop.lab.test/" in shown
     assert "Application shop is healthy" in shown
     assert "shop_web" in shown
     assert "hello" not in shown

@@ -233,11 +233,12 @@ def running_balancer(
 ) -> Iterator[Balancer]:
     """Run Caddy with the `settings` of a deploy, overriding its ports, addresses and paths."""
     directory.mkdir(exist_ok=True)
-    first, second, dns_port = free_ports(3)
+    first, second, dns_port, ask_port = free_ports(4)
     http_port, https_port = http_port or first, https_port or second
     overrides = {
         "http_port": http_port,
         "https_port": https_port,
+        "ask_port": ask_port,
         "bind": bind,
         "listen": f"unix/{directory}/admin.sock",
         "access_log": f"{directory}/access.log",

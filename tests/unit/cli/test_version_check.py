@@ -97,7 +97,7 @@ EXEMPT = """
 """
 CHANGE_NO_CLUSTER = """
     access.list alerts.list app.list audit chaos.list chaos.report dashboard detect events host.keys host.logs init
-    lab.down lab.status
+    lab.down lab.status requests
     lab.up logs metrics outdated plan secrets.export secrets.list service.import service.keys service.list service.logs
     snapshot.get snapshot.list snapshot.save status verify volume.backups volume.download volume.key volume.list
 """

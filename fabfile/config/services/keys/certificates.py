@@ -18,7 +18,7 @@ from ...model.routes import CustomCertificate
 from ...model.secrets import Secrets
 from ...model.service import Published, Service, Services
 
-# Caddy uses its internal CA for these, because no public CA issues them. Keep in sync with balancer/caddy/config.py.
+# Caddy uses its internal CA for these, because no public CA issues them. Keep in sync with balancer/caddy/tls.py.
 PRIVATE_SUFFIXES = (".test", ".internal", ".local", ".lan", ".localhost", ".home.arpa", ".example", ".invalid")
 
 
@@ -140,7 +140,10 @@ def find_overlapping_certificates(services: Services, published: Published) -> I
 
 def find_wildcard_errors(services: Services, cluster: Cluster) -> list[str]:
     """Return an error for each wildcard domain for which the load balancers cannot obtain a certificate."""
-    reason = "a wildcard requires a DNS challenge, which the load balancers do not support; provide a certificate (tls)"
+    reason = (
+        "a wildcard certificate requires a DNS challenge, which the load balancers do not support; "
+        "set tls to {ask: PATH}, or provide a certificate"
+    )
     if cluster.internal_ca:
         return []
     return [
@@ -153,7 +156,7 @@ def find_wildcard_errors(services: Services, cluster: Cluster) -> list[str]:
 
 def _wildcards_without_certificate(service: Service) -> Iterator[tuple[KeyPath, str]]:
     """Yield the key path and name of each wildcard domain that has no custom certificate."""
-    covered = {name for route in service.all_routes if route.tls for name in route.domains}
+    covered = {name for route in service.all_routes if route.tls or route.ask for name in route.domains}
     wildcards = ((key, name) for key, route in service.keyed_routes for name in route.domains if name.startswith("*."))
     yield from dict.fromkeys(((*key, "domain"), name) for key, name in wildcards if name not in covered)
 

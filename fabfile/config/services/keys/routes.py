@@ -214,19 +214,38 @@ def validate_share(value: object) -> dict[str, str]:
     return shared
 
 
-_TLS_KEYS = (
+def _validate_ask_path(value: object) -> str:
+    validate_url_path(value)
+    return str(value)  # with any trailing slash, which some frameworks require
+
+
+_CERTIFICATE_KEYS = (
     Key("certificate", validate_file_name, "the certificate file", missing_message=_MISSING_CERTIFICATE_MESSAGE),
     Key("key", validate_variable_name, "the secret with the private key", missing_message=_MISSING_KEY_MESSAGE),
 )
-_TLS_SCHEMA = Schema(schema_for_keys(_TLS_KEYS))
+_ASK_KEY = Key(
+    "ask",
+    validator(validate_url_path.schema, validate_url_path.range)(_validate_ask_path),
+    "instead of the other two: the path at which the service answers 200 if the name in `?domain=` may "
+    "[get a certificate](../guides/domains.md#let-customers-bring-a-domain)",
+    missing_message="is required",
+)
+_CERTIFICATE_SCHEMA, _ASK_SCHEMA = Schema(schema_for_keys(_CERTIFICATE_KEYS)), Schema(schema_for_keys([_ASK_KEY]))
 
 
-@validator(json_schema_for_keys(_TLS_KEYS), "`{certificate: FILE, key: SECRET}`")
-def validate_tls(value: object) -> CustomCertificate:
-    """Parse `{certificate: FILE, key: SECRET}`. The file is read later."""
+@validator(
+    {"anyOf": [json_schema_for_keys(_CERTIFICATE_KEYS), json_schema_for_keys([_ASK_KEY])]},
+    "`{certificate: FILE, key: SECRET}` or `{ask: PATH}`",
+)
+def validate_tls(value: object) -> CustomCertificate | str:
+    """Parse `{certificate: FILE, key: SECRET}`, whose file is read later, or return the path in `{ask: PATH}`."""
     if not isinstance(value, dict):
-        raise Invalid("is not of the form {certificate: site.pem, key: SITE_KEY}")
-    values = _TLS_SCHEMA(value)
+        raise Invalid("is not of the form {certificate: site.pem, key: SITE_KEY} or {ask: /domains/check}")
+    if "ask" in value and value.keys() & {"certificate", "key"}:
+        raise schema.MessageOnlyError("has both ask and a certificate; give each its own route")
+    if "ask" in value:
+        return str(_ASK_SCHEMA(value)["ask"])
+    values = _CERTIFICATE_SCHEMA(value)
     return CustomCertificate(values["certificate"], values["key"])
 
 
@@ -274,9 +293,10 @@ ROUTE_OPTION_KEYS = (
         "tls",
         validate_tls,
         "a [custom certificate](../guides/domains.md) for all of the domains: a file next to "
-        "`services.yml`, and the secret with its private key",
+        "`services.yml`, and the secret with its private key. Or, for a wildcard or `*`, a certificate for each name "
+        "that the service allows",
         "a certificate is obtained automatically",
-        entry_keys=_TLS_KEYS,
+        entry_keys=(*_CERTIFICATE_KEYS, _ASK_KEY),
     ),
     Key(
         "share",
@@ -295,6 +315,11 @@ MAINTENANCE_KEY = Key(
 )
 
 
+def _asks(route: Mapping[str, Any]) -> bool:
+    """Return whether an unvalidated route has `tls.ask`."""
+    return isinstance(tls := route.get("tls"), dict) and "ask" in tls
+
+
 def _find_route_option_errors(route: Mapping[str, Any], path: KeyPath, tree: YamlDocument) -> Iterator[ValidationError]:
     """Yield errors between the keys of one unvalidated route."""
     if route.get("redirect") is True and "domain" in route and len(route_domains(route)) < 2:
@@ -306,7 +331,11 @@ def _find_route_option_errors(route: Mapping[str, Any], path: KeyPath, tree: Yam
         yield tree.error_at((*path, "basic_auth"), "cannot be used with the domain *: passwords would be sent unencrypted")
     if "*" in route_domains(route) and route.get("forward_auth"):
         yield tree.error_at((*path, "forward_auth"), "cannot be used with the domain *: cookies would be sent unencrypted")
-    if route_domains(route) == ["*"] and "tls" in route:
+    if _asks(route) and "*" not in "".join(route_domains(route)):
+        yield tree.error_at(
+            (*path, "tls", "ask"), "requires a wildcard or * in domain; other names get a certificate anyway"
+        )
+    elif route_domains(route) == ["*"] and "tls" in route and not _asks(route):
         yield tree.error_at((*path, "tls"), "requires a named domain; * serves the names that have no certificate")
     if route.get("strip") is True and route.get("path", "/") == "/":
         yield tree.error_at((*path, "strip"), "requires a path to strip")
@@ -409,6 +438,8 @@ def _route(values: Mapping[str, Any]) -> ServiceRoute:
     rest: dict[str, Any] = {
         name: tuple(value) if isinstance(value, list) else value for name, value in values.items() if name != "domain"
     }
+    if isinstance(rest.get("tls"), str):
+        rest["ask"] = rest.pop("tls")
     opened = tuple(key for key in ACCESS_KEYS if key in values and is_opening(key, values[key]))
     return ServiceRoute(domain=domain, aliases=tuple(aliases), opened=opened, **rest)
 
@@ -432,6 +463,8 @@ def find_route_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDocum
     yield from _find_maintenance_errors(service, path, tree)
     for subpath, route in declared_routes(service):
         yield from _find_route_option_errors(route, (*path, *subpath), tree)
+        if _asks(route) and "port" not in route and "port" not in service:
+            yield tree.error_at((*path, *subpath, "tls", "ask"), "requires port: an instance of the service must answer")
         if subpath and "port" not in route and "port" not in service:
             yield tree.error_at((*path, *subpath), "requires port, because the service has no `port`")
         elif subpath and isinstance(port := route.get("port"), int) and port not in tcp_ports:

@@ -11,7 +11,7 @@ from ...protocol.standby import BARRIER_PORT, INTACT_HEADER, QUESTION_TIMEOUT, T
 from ..routes import Route
 from ..upstream_dns import upstream_name
 from ..upstreams import barrier_group, retired_barrier_group
-from .proxy import RETRY_AFTER, Json, subroute, text_response
+from .proxy import RETRY_AFTER, UPSTREAM, Json, log_field, subroute, text_response
 from .sources import POLL_INTERVAL, DeliverySettings, dns_source, down_matcher, duration
 
 _WRITE: Json = {"not": [{"method": ["GET", "HEAD", "OPTIONS", "CONNECT"]}]}  # HTTP/2 opens a WebSocket with CONNECT
@@ -60,7 +60,7 @@ def write_routes(route: Route, settings: DeliverySettings, deliver: Callable[[Js
     outcomes = [{"match": [{"vars": {"{http.error.status_code}": [_CONFIRMED]}}], "handle": [_COPY]}]
     held = [
         {"match": [retired, {**suspended, "not": [is_open]}], "handle": [_COPY]},
-        {"handle": [_SAVE_TIMES]},
+        {"handle": [_SAVE_TIMES, *([log_field("instance", UPSTREAM, early=True)] if settings.is_current else [])]},
         {"handle": [{**subroute([{"handle": [confirm]}]), "errors": {"routes": [*outcomes, {"handle": [_UNCONFIRMED]}]}}]},
     ]
     routes = [

@@ -18,8 +18,6 @@ from ..routes import (
     CATCH_ALL,
     InvalidRouteError,
     Route,
-    format_ip_address,
-    is_wildcard,
     loggable_service,
     normalize_route,
     order_routes,
@@ -27,7 +25,7 @@ from ..routes import (
 )
 from ..upstream_dns import RESOLVER, RUNTIME_DIR
 from ..upstreams import upstream_groups
-from .acme import HTTP_CHALLENGE_ONLY, challenge_routes
+from .acme import challenge_routes
 from .delivery import delivery_handlers, health_route
 from .file_server import STATIC_LINKS_DIR, file_handlers, static_site_route
 from .forward_auth import auth_unavailable_route, forward_auth_handlers, strip_auth_headers
@@ -41,21 +39,25 @@ from .middleware import (
     rejection_routes,
     tunnel_guard_route,
 )
+from .on_demand import ASK_PORT, ask_server, asking_routes, permission, redirect_routes
 from .proxy import (
+    UPSTREAM,
     Json,
     drain_route,
     error_route,
     hide_server_header,
+    https_redirect,
+    log_field,
     not_found_route,
+    request_id_route,
     service_route,
     subroute,
     text_response,
 )
 from .sources import DeliverySettings
+from .tls import tls_app
 
 ADMIN_ADDRESS = "unix//run/caddy/admin.sock"
-# No public CA signs certificates for these.
-PRIVATE_SUFFIXES = (".test", ".internal", ".local", ".lan", ".localhost", ".home.arpa", ".example", ".invalid")
 # A CDN passes on what the visitor has put into these headers, and Caddy would trust it.
 _VISITOR_HEADERS = {"X-Forwarded-For": ["{http.vars.client_ip}"], "X-Forwarded-Host": ["{http.request.hostport}"]}
 
@@ -96,23 +98,30 @@ def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) ->
             - "stream_close_delay": how long streams outlive a reload, as a Caddy duration (2.7 or newer).
             - "hold", "runtime", "resolver", "ports", "barriers": see `DeliverySettings`. The first two are `is_current` and
               `directory`.
+            - "ask_port", "permission_module": see `on_demand.permission`.
             - "static": the directory of the symlinks that `static_files` maintains.
             - "handover": whether reloads use `listener_handover`.
     """
     valid, _ = validate_routes(routes)
     domains = sorted({name for r in valid for name in r.domains} - {CATCH_ALL})
     custom, ordered = _custom_certificates(valid, settings), order_routes(valid)
-    https_routes = _service_routes(ordered, valid, settings) if domains else []
+    asked = asking_routes(valid)
+    https_routes = _service_routes(ordered, valid, settings) if domains or asked else []
     catch_all = _service_routes([_for_plain_http(r) for r in ordered if r.domain == CATCH_ALL], valid, settings)
-    http_routes = [*_http_routes(domains, custom, https_routes, settings), *catch_all]
+    http_routes = [*_http_routes(domains, custom, https_routes, settings), *redirect_routes(asked), *catch_all]
     servers = {"http": _server_config(settings["http_port"], http_routes, valid, settings)}
     ports = {name: settings[name] for name in ("http_port", "https_port")}
     apps: Json = {"http": {**ports, "grace_period": "10s", "servers": servers}}
-    if domains:
+    if https_routes:
         servers["https"] = _server_config(settings["https_port"], https_routes, valid, settings)
-        apps["tls"] = _tls_app(domains, custom, settings)
+        apps["tls"] = tls_app(domains, custom, asked.keys(), settings)
         # Clients fetch the root certificate; Caddy must not change its host's trust store.
         apps["pki"] = {"certificate_authorities": {"local": {"install_trust": False}}}
+    if asked:
+        address = f"127.0.0.1:{settings.get('ask_port') or ASK_PORT}"
+        servers["https"]["tls_connection_policies"] = [{}]  # Caddy derives them only from named domains
+        servers["ask"] = ask_server(address, domains, asked, _delivery_settings(settings))
+        apps["tls"]["automation"]["on_demand"] = permission(address, is_module=bool(settings.get("permission_module")))
     admin = {"listen": settings.get("listen") or ADMIN_ADDRESS, "config": {"persist": False}}
     return {"admin": admin, "logging": _logging_config(settings["access_log"]), "apps": apps}
 
@@ -145,13 +154,6 @@ def encode(value: Json) -> bytes:
     return json.dumps(value, sort_keys=True, separators=(",", ":"), allow_nan=False).encode()
 
 
-def is_private(domain: str, custom_ca: bool = False) -> bool:
-    """Return whether `domain` needs Caddy's internal CA. A custom ACME CA signs private names, but not IP addresses."""
-    return format_ip_address(domain) is not None or (
-        not custom_ca and ("." not in domain or domain.endswith(PRIVATE_SUFFIXES))
-    )
-
-
 def _custom_certificates(routes: Iterable[Route], settings: Mapping[str, Any]) -> dict[str, Json]:
     """Return each domain's custom certificate, if its file is on this host."""
     available = settings.get("certificates") or {}
@@ -166,30 +168,32 @@ def _for_plain_http(route: Route) -> Route:
 
 def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settings: Mapping[str, Any]) -> list[Json]:
     """Return the routes of one server, from `routes` in matching order. `all_routes` has those of both servers."""
-    static, is_proxied = settings.get("static") or STATIC_LINKS_DIR, bool(_trusted_proxies(settings))
-    delivery = _delivery_settings(settings)
     main = ambiguous_path_routes(routes, all_routes)
     for route in routes:
-        if route.redirect_target:
-            main.append(redirect_route(route))
-            continue
-        before, in_maintenance = strip_auth_headers(route, all_routes), route.maintenance_page is not None
-        for rules in governing_routes(route, all_routes):
-            # Only the default page reveals nothing. A guest must not publish any page on a restricted domain.
-            if route.maintenance_page != "" or rules is not route:
-                before += access_handlers(rules, forward_auth_handlers(rules, delivery), is_proxied)
-        if in_maintenance:
-            page = maintenance_route(route)
-            is_checked = route.owner or (route.maintenance_page and route.is_restricted)
-            main.append({**page, "handle": [hide_server_header(), *before, *page["handle"]]} if is_checked else page)
-            continue
-        before += middleware_handlers(route)
-        if route.static_only:
-            main.append(static_site_route(route, static, before))
-            continue
-        main.append(service_route(route, [*before, *file_handlers(route, static), *delivery_handlers(route, delivery)]))
+        built = _route_config(route, all_routes, settings)
+        fields = [log_field("upstream", UPSTREAM), log_field("service", route.service)] if settings.get("hold") else []
+        main.append({**built, "handle": [*fields, *built["handle"]]})
     alive = {"match": [{"path": ["/health"]}], "handle": [hide_server_header(), text_response(200, "ok")], "terminal": True}
     return [*main, alive, not_found_route()]
+
+
+def _route_config(route: Route, all_routes: Sequence[Route], settings: Mapping[str, Any]) -> Json:
+    if route.redirect_target:
+        return redirect_route(route)
+    static, is_proxied = settings.get("static") or STATIC_LINKS_DIR, bool(_trusted_proxies(settings))
+    delivery, before = _delivery_settings(settings), strip_auth_headers(route, all_routes)
+    for rules in governing_routes(route, all_routes):
+        # Only the default page reveals nothing. A guest must not publish any page on a restricted domain.
+        if route.maintenance_page != "" or rules is not route:
+            before += access_handlers(rules, forward_auth_handlers(rules, delivery), is_proxied)
+    if route.maintenance_page is not None:
+        page = maintenance_route(route)
+        is_checked = route.owner or (route.maintenance_page and route.is_restricted)
+        return {**page, "handle": [hide_server_header(), *before, *page["handle"]]} if is_checked else page
+    before += middleware_handlers(route)
+    if route.static_only:
+        return static_site_route(route, static, before)
+    return service_route(route, [*before, *file_handlers(route, static), *delivery_handlers(route, delivery)])
 
 
 def _trusted_proxies(settings: Mapping[str, Any]) -> list[str]:
@@ -214,6 +218,7 @@ def _delivery_settings(settings: Mapping[str, Any]) -> DeliverySettings:
 def _server_config(port: int, routes: Sequence[Json], all_routes: Sequence[Route], settings: Mapping[str, Any]) -> Json:
     drain = [drain_route()] if settings.get("handover") else []
     auth_errors = [auth_unavailable_route()] if any(route.forward_auth for route in all_routes) else []
+    health = health_route(settings["http_port"], _delivery_settings(settings))
     server: Json = {
         "listen": [f"{settings.get('bind') or ''}:{port}"],
         # HTTP/3 is disabled: a reload closes its connections immediately, whereas HTTP/1 and HTTP/2 requests can finish.
@@ -221,7 +226,7 @@ def _server_config(port: int, routes: Sequence[Json], all_routes: Sequence[Route
         "read_header_timeout": "10s",
         "idle_timeout": "2m",
         "logs": {"default_logger_name": "nexus"},
-        "routes": [tunnel_guard_route(), *drain, health_route(settings["http_port"], _delivery_settings(settings)), *routes],
+        "routes": [tunnel_guard_route(), *drain, health, request_id_route(), *routes],
         "errors": {"routes": [*auth_errors, *rejection_routes(all_routes), error_route()]},
     }
     if ranges := _trusted_proxies(settings):
@@ -237,53 +242,14 @@ def _http_routes(domains: list[str], custom: Iterable[str], https: list[Json], s
     no redirects if it manages no certificates, so the domains in `custom` (with custom certificates) get an explicit one.
     """
     first = challenge_routes(settings.get("peers") or (), configured_profile(settings).dial_timeout)
-    if domains and (ranges := _trusted_proxies(settings)):
+    if https and (ranges := _trusted_proxies(settings)):
         terminated = {"remote_ip": {"ranges": ranges}, "header": {"X-Forwarded-Proto": ["https"]}}
         first.append({"match": [terminated], "handle": [hide_server_header(), subroute(https)], "terminal": True})
     if domains:
         first.append({"match": [{"host": domains}], "handle": [hide_server_header()]})
     if custom_domains := sorted(custom):
-        redirect = text_response(308, "", {"Location": ["https://{http.request.host}{http.request.uri}"]})
-        first.append({"match": [{"host": custom_domains}], "handle": [hide_server_header(), redirect]})
+        first.append({"match": [{"host": custom_domains}], "handle": https_redirect()})
     return first
-
-
-def _tls_app(domains: list[str], custom: Mapping[str, Json], settings: Mapping[str, Any]) -> Json:
-    """Return the `tls` app, configured so that certificates are available as soon as a reload opens the new listener.
-
-    The listener opens before Caddy starts managing its domains. `on_demand` reads the storage during the handshake, and is
-    restricted to its subjects, so clients cannot request other names. `automate` obtains certificates at startup, which
-    may be too late. It is still used for ACME, because Caddy then retries a failed order without waiting for a client.
-    It is also the only option for IP addresses, which a handshake never contains.
-
-    A wildcard gets a single certificate from Caddy's internal CA, because other CAs require a DNS challenge. With
-    `on_demand`, every name that a client requests would get its own certificate.
-    """
-    wildcards = [d for d in domains if d not in custom and is_wildcard(d)]
-    domains = [d for d in domains if d not in custom and not is_wildcard(d)]
-    custom_ca = "ca" in (settings.get("acme") or {})
-    private = [d for d in domains if settings.get("internal") or is_private(d, custom_ca)]
-    acme = {
-        "module": "acme",
-        **({"email": settings["email"]} if settings.get("email") else {}),
-        **(HTTP_CHALLENGE_ONLY if settings.get("peers") or settings.get("trusted_proxies") else {}),
-        **(settings.get("acme") or {}),
-    }
-    policies: list[Json] = [
-        {
-            "subjects": [d for d in private if format_ip_address(d) is None],
-            "issuers": [{"module": "internal"}],
-            "on_demand": True,
-        },
-        {"subjects": [d for d in private if format_ip_address(d)], "issuers": [{"module": "internal"}]},
-        {"subjects": [d for d in domains if d not in private], "issuers": [acme]},
-        {"subjects": wildcards, "issuers": [{"module": "internal"}]},  # last, so that exact names take precedence
-    ]
-    managed = sorted(d for policy in policies[1:] for d in policy["subjects"])
-    files = sorted({c["certificate"]: c for c in custom.values()}.items())
-    custom_files = {"load_files": [certificate for _, certificate in files]} if files else {}
-    policies = [policy for policy in policies if policy["subjects"]]
-    return {"automation": {"policies": policies}, "certificates": {"automate": managed, **custom_files}}
 
 
 def _logging_config(access_log: str) -> Json:

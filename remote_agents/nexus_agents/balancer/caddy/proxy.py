@@ -9,6 +9,7 @@ from ..routes import CATCH_ALL, Route
 
 Json = dict[str, Any]
 
+_REQUEST_ID = "{http.request.uuid}"
 # Added to responses that lack them. The values do not break ordinary sites: the policy restricts only framing, plug-ins
 # and <base>, not scripts, styles or images.
 DEFAULT_HEADERS = {
@@ -17,7 +18,9 @@ DEFAULT_HEADERS = {
     "Strict-Transport-Security": "max-age=31536000",
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "SAMEORIGIN",
+    "X-Request-Id": _REQUEST_ID,  # Caddy 2.6 logs the ID only here
 }
+UPSTREAM = "{http.reverse_proxy.upstream.hostport}"
 RETRY_AFTER = {"Retry-After": ["5"]}
 CLOSE_CONNECTION: Json = {"handler": "headers", "response": {"deferred": True, "set": {"Connection": ["close"]}}}
 _TEXT_HEADERS = {"Content-Type": ["text/plain; charset=utf-8"], "Cache-Control": ["no-store"]}
@@ -37,6 +40,20 @@ def service_route(route: Route, handlers: Sequence[Json]) -> Json:
     }
 
 
+def request_id_route() -> Json:
+    """Return a route that gives each request an ID, in place of any that the client has sent."""
+    return {"handle": [{"handler": "headers", "request": {"set": {"X-Request-Id": [_REQUEST_ID]}}}]}
+
+
+def log_field(key: str, value: str, *, early: bool = False) -> Json:
+    """Return a handler that adds a field to the access log, for `requests.selection`. It needs a current Caddy.
+
+    Args:
+        early: Evaluate the value before the following handlers, instead of after them.
+    """
+    return {"handler": "log_append", "key": key, "value": value, **({"early": True} if early else {})}
+
+
 def subroute(routes: Sequence[Json]) -> Json:
     """Return a handler that runs `routes`, and then the next handler unless one of them has responded."""
     return {"handler": "subroute", "routes": list(routes)}
@@ -49,6 +66,11 @@ def drain_route() -> Json:
     """
     draining = {"vars": {"{http.shutting_down}": ["true"]}, "not": [{"header": {"Upgrade": ["*"]}}]}
     return {"match": [draining], "handle": [CLOSE_CONNECTION]}
+
+
+def https_redirect() -> list[Json]:
+    """Return the handlers that redirect a request to HTTPS."""
+    return [hide_server_header(), text_response(308, "", {"Location": ["https://{http.request.host}{http.request.uri}"]})]
 
 
 def not_found_route() -> Json:

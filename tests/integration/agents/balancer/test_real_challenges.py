@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
-import socket
-import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from nexus_agents.balancer.caddy import config
+from nexus_agents.balancer.caddy import tls
 from nexus_agents.balancer.caddy.acme import FORWARDED_HEADER
+from tests.support.caddy.authority import acme_server, can_listen
 from tests.support.caddy.binaries import caddy_binary, free_ports
 from tests.support.caddy.config_reader import SETTINGS, route
 from tests.support.caddy.server import Balancer, running_balancer
@@ -70,42 +66,6 @@ def store_challenge(balancer: Balancer, domain: str, token: str) -> None:
     (directory / f"{domain}.json").write_text(json.dumps(challenge))
 
 
-def can_listen(address: str) -> bool:
-    try:
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # an earlier test's connections may be in TIME_WAIT
-            probe.bind((address, 80))
-            return True
-    except OSError:
-        return False
-
-
-@contextmanager
-def acme_server(caddy_path: str, directory: Path) -> Iterator[dict[str, Any]]:
-    """Run Caddy's `acme_server` and yield the issuer settings for its clients."""
-    [port] = free_ports(1)
-    acme_route = {"match": [{"host": ["localhost"]}], "handle": [{"handler": "acme_server"}]}
-    server = {"listen": [f"127.0.0.1:{port}"], "routes": [acme_route]}
-    apps = {
-        "http": {"http_port": free_ports(1)[0], "https_port": port, "servers": {"acme": server}},
-        "tls": {"automation": {"policies": [{"issuers": [{"module": "internal"}]}]}},
-        "pki": {"certificate_authorities": {"local": {"install_trust": False}}},
-    }
-    directory.mkdir()
-    (directory / "config.json").write_text(json.dumps({"admin": {"disabled": True}, "apps": apps}))
-    home = {name: str(directory) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME")}
-    with (directory / "log").open("w") as log:
-        argv = [caddy_path, "run", "--config", str(directory / "config.json")]
-        process = subprocess.Popen(argv, env={**os.environ, **home}, stdout=log, stderr=log)
-    root = directory / "caddy/pki/authorities/local/root.crt"
-    try:
-        wait(lambda: root.exists() and any((directory / "caddy/certificates").rglob("*.crt")))
-        yield {"ca": f"https://localhost:{port}/acme/local/directory", "trusted_roots_pem_files": [str(root)]}
-    finally:
-        process.kill()
-        process.wait()
-
-
 @pytest.mark.skipif(not can_listen("127.0.0.2"), reason="the CA connects to port 80, which cannot be bound here")
 def test_two_balancers_get_a_certificate_for_one_name(
     caddy_path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -114,7 +74,7 @@ def test_two_balancers_get_a_certificate_for_one_name(
 
     The name is the first balancer's IP address, so no DNS lookup is needed.
     """
-    monkeypatch.setattr(config, "is_private", lambda *_: False)
+    monkeypatch.setattr(tls, "is_private", lambda *_: False)
     name, other = "127.0.0.2", "127.0.0.3"
     with acme_server(caddy_path, tmp_path / "ca") as issuer, ExitStack() as stack:
         for address, peer in ((name, other), (other, name)):

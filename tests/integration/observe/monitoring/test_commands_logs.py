@@ -17,7 +17,7 @@ from tests.support.hosts.loopback_sshd import client_key, sshd
 INV = [sys.executable, str(RESOURCES_DIR / "fabfile/__main__.py")]
 ENTRIES = {
     "m1": [(1, "consul.service", "6", "New leader elected"), (3, "consul.service", "3", "\x1b[2Jagent.rpc: failed")],
-    "w1": [(2, "nexus-svc-web.service", "6", "Traceback\n  line 2")],
+    "w1": [(2, "nexus-svc-web.service", "4", "Traceback\n  line 2")],
 }
 
 
@@ -91,10 +91,12 @@ def test_filters_are_passed_to_journalctl(workdir: Path) -> None:
         "app": None,
         "unit": "nexus-svc-web",
         "message": "Traceback\n  line 2",
-        "priority": "info",
+        "priority": "warning",
     }
-    last_call = (workdir / "w1/calls").read_text().splitlines()[-1]
-    assert {"--unit=nexus-svc-web.service", "--priority=warning", "--until=-300s", "--lines=100"} <= set(last_call.split())
+    calls = (workdir / "w1/calls").read_text().splitlines()[-2:]
+    by_text, by_priority = sorted(calls, key=lambda call: "--priority=warning" in call)
+    assert {"--unit=nexus-svc-web.service", "--priority=warning", "--until=-300s", "--lines=100"} <= set(by_priority.split())
+    assert ("WARNING" in by_text, "--priority" in by_text) == (True, False)
 
 
 @pytest.mark.slow_variants

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nexus_agents.balancer.caddy.config import build_validation_config, is_private, with_id
-from nexus_agents.balancer.caddy.proxy import DEFAULT_HEADERS
+from nexus_agents.balancer.caddy.config import build_validation_config, with_id
+from nexus_agents.balancer.caddy.proxy import DEFAULT_HEADERS, request_id_route
+from nexus_agents.balancer.caddy.tls import is_private
 from nexus_agents.balancer.upstream_dns import upstream_name
 from tests.support.caddy.config_reader import handlers, make_config, resolve_request, route, route_for
 
@@ -85,7 +86,8 @@ def test_every_route_removes_the_server_header() -> None:
     """This includes the error routes."""
     servers = make_config(route(), route("gone", domain="gone.test"))["apps"]["http"]["servers"].values()
     for caddy_route in [r for s in servers for r in [*s["routes"], *s.get("errors", {"routes": []})["routes"]]]:
-        assert caddy_route["handle"][0] == {"handler": "headers", "response": {"delete": ["Server"]}}
+        if caddy_route != request_id_route():  # which sends no response
+            assert caddy_route["handle"][0] == {"handler": "headers", "response": {"delete": ["Server"]}}
 
 
 @pytest.mark.parametrize(
@@ -138,7 +140,7 @@ def test_on_demand_policy_excludes_ip_addresses() -> None:
 
 def test_plain_http_serves_health_and_redirects() -> None:
     """After Caddy's redirects, /health returns 200 and everything else 404. Without routes there is no HTTPS server."""
-    _tunnel_guard, _reserved_path, *routes = make_config(route())["apps"]["http"]["servers"]["http"]["routes"]
+    _tunnel_guard, _reserved_path, _request_id, *routes = make_config(route())["apps"]["http"]["servers"]["http"]["routes"]
     assert [r.get("match") for r in routes] == [[{"host": ["web.test"]}], [{"path": ["/health"]}], None]
     assert [r["handle"][-1].get("status_code") for r in routes[1:]] == [200, 404]
     empty = make_config()["apps"]

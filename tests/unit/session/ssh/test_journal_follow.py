@@ -13,7 +13,8 @@ import pytest
 from fabfile.common.errors import HostError
 from fabfile.session.ssh import journal
 from fabfile.session.ssh.execute import CommandResult
-from fabfile.session.ssh.journal import HostReconnected, JournalLine, JournalQuery, JournalResult, follow_journals_in_order
+from fabfile.session.ssh.follow import HostReconnected
+from fabfile.session.ssh.journal import JournalLine, JournalQuery, JournalResult, follow_journals_in_order
 
 CONNECTION_LOST = CommandResult(-1, b"", "", connection_lost=True)
 BAD_PATTERN = CommandResult(1, b"", 'Bad pattern "(": missing closing parenthesis\n')
@@ -21,7 +22,8 @@ BAD_PATTERN = CommandResult(1, b"", 'Bad pattern "(": missing closing parenthesi
 
 @pytest.fixture(autouse=True)
 def _no_retry_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal, "_RETRY_INTERVAL", 0.0)
+    monkeypatch.setattr(journal, "RETRY_INTERVAL", 0.0)
+    monkeypatch.setattr("fabfile.session.ssh.follow.RETRY_INTERVAL", 0.0)
 
 
 class FakeJournalHost:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.session.ssh.journal import ReorderBuffer
+from fabfile.session.ssh.follow import ReorderBuffer
 
 
 def test_line_delayed_within_the_window_is_reordered() -> None:

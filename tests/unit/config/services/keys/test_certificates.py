@@ -22,7 +22,7 @@ from fabfile.config.services.keys.secrets import check_service_secrets, services
 from fabfile.config.services.parser import parse_services
 from fabfile.session.workspace.vault import pki
 from fabfile.session.workspace.vault.service_secrets import require_secrets
-from nexus_agents.balancer.caddy import config
+from nexus_agents.balancer.caddy import tls
 from nexus_agents.protocol.host_health import CERTIFICATE_SECONDS
 from tests.support.samples.cluster import CLUSTER
 
@@ -103,7 +103,7 @@ def test_wildcard_without_certificate_source_is_refused() -> None:
 
 
 def test_private_suffixes_match_load_balancer() -> None:
-    assert PRIVATE_SUFFIXES == config.PRIVATE_SUFFIXES
+    assert PRIVATE_SUFFIXES == tls.PRIVATE_SUFFIXES
 
 
 @pytest.mark.parametrize("name", ["blog.example.org", "*.example.org"])

@@ -1,0 +1,1 @@
+"""Answer `inv requests` from Caddy's access log."""
