@@ -20,7 +20,8 @@ from .storage import DATA_DIRECTORY, UPLOAD_PATH, find_sqlite_files
 
 LOCAL_KEEP = "3d"  # covers a weekend; not longer, because each hourly dump can take its full size in the repository
 _DATABASE_SETTING = re.compile(r"(?i)(?<![a-z])(db|database|sqlite)(?![a-z])")
-_EXCLUSIVE_SQLITE = r"(?i)locking_mode\W{1,5}exclusive"
+# These modes, replicators and libraries allow only one process.
+_EXCLUSIVE_SQLITE = r"(?i)locking_mode\W{1,5}exclusive|nolock=|vfs=unix-(none|excl)|litestream|litefs|\bsql\.js\b"
 _REDIS_COMMENT = "not backed up; set backup: {every: 1d, keep: 14d} on the volume (a short stop), or false for a cache"
 
 
@@ -44,7 +45,14 @@ def is_sqlite_volume(volume: str, services: Services, repository: Repository, ap
         for mount in (mount for mount in service.volumes if mount.source == volume and not mount.read_only):
             code = _build_context(service, repository)
             in_code = find_sqlite_files(code, "/", "") if code else []
-            if database_data_directory(service.image or "") or (code and next(code.search(_EXCLUSIVE_SQLITE), None)):
+            settings = [*map("=".join, service.env.items()), *(service.command or ())]
+            own = [service.image or "", *settings, *_read_build_files(service, code)]
+            if database_data_directory(service.image or "") or re.search(_EXCLUSIVE_SQLITE, "\n".join(own)):
+                return False
+            if code and next(code.search(_EXCLUSIVE_SQLITE), None):
+                return False
+            others = (text for text in settings if f"{mount.target}/" in text and not _DATABASE_SETTING.search(text))
+            if not all(map(UPLOAD_PATH.search, others)):  # such as a queue, or a file that each process rewrites
                 return False
             paths = [path for path in _database_paths(service, repository) if _is_below(path, mount.target)]
             # Other embedded databases also use the suffix .db, and allow only one process.
@@ -52,6 +60,12 @@ def is_sqlite_volume(volume: str, services: Services, repository: Repository, ap
                 return False
             found |= bool(paths) or (mount.target == DATA_DIRECTORY and "sqlite" in app.files.get(DJANGO_SETTINGS, ""))
     return found
+
+
+def _read_build_files(service: Service, code: Repository | None) -> Iterator[str]:
+    for name in (service.image_build.dockerfile, "package.json") if code and service.image_build else ():
+        with suppress(OSError, InputError):
+            yield code.read(name) if code else ""
 
 
 def _is_below(path: str, target: str) -> bool:

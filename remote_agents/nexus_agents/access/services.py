@@ -86,7 +86,8 @@ def read_requests(caller: Caller, query: RequestQuery) -> int:
     """Print the requests to the application's services."""
     for name in query.services or ("",):
         caller.service(name)
-    return subprocess.run(agents_command("requests"), input=encode(query) + b"\n", check=False).returncode
+    exact = replace(query, is_exact=True)  # a domain may have belonged to another application
+    return subprocess.run(agents_command("requests"), input=encode(exact) + b"\n", check=False).returncode
 
 
 def _service_of(caller: Caller, instance: str) -> str:

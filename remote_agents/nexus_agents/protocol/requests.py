@@ -14,6 +14,7 @@ class RequestQuery:
 
     Attributes:
         services: Empty selects all requests, including those that no service has handled.
+        is_exact: Omit the lines that do not name their service, instead of assigning them by today's routes.
         since: The start in Unix seconds or, if negative, in seconds from the host's present.
         statuses: Prefixes of the status, such as `5` or `404`. Empty selects all.
         slower_than: In seconds.
@@ -23,6 +24,7 @@ class RequestQuery:
     """
 
     services: tuple[str, ...] = ()
+    is_exact: bool = False
     since: float = 0.0
     statuses: tuple[str, ...] = ()
     slower_than: float = 0.0

@@ -19,6 +19,12 @@ LIMIT = 180  # seconds to wait for a change on the page
 
 
 @pytest.fixture(scope="module")
+def cluster(services_lab: Lab) -> Lab:
+    """The package's own cluster is never healthy, because its threshold for disks is 1 %."""
+    return services_lab
+
+
+@pytest.fixture(scope="module")
 def client(cluster: Lab) -> Iterator[DashboardClient]:
     """A client that has logged in and waited for the first complete status."""
     with dashboard(cluster) as url:

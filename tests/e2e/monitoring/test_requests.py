@@ -59,7 +59,7 @@ def test_slow_request_is_listed_without_its_query(links: Lab) -> None:
     listed, top = links.inv_ok("requests", "--slower-than", "1s"), links.inv_ok("requests", "links", "--top")
     print(listed, top)
     assert "GET links.lab.test/slow/17 " in listed
-    assert "/slow/:id" in top.splitlines()[2]
+    assert "/slow/:id" in top.splitlines()[3]
     assert "hidden" not in listed + top
 
 

@@ -48,6 +48,7 @@ def ask_server(address: str, domains: Sequence[str], asked: Mapping[str, Route],
     """
     routes: list[Json] = [
         {"handle": [{"handler": "headers", "request": {"set": {"Host": [_NAME]}}}]},
+        {"match": [{"vars_regexp": {_NAME: {"pattern": ":"}}}], "handle": [_DENY]},  # `host` would ignore a port
         # An operator has listed these. Caddy asks about those that its internal CA signs.
         *(
             [{"match": [{"host": exact}], "handle": [_ALLOW]}]

@@ -62,7 +62,7 @@ def select(lines: Iterable[bytes], query: RequestQuery, since: float, routes: Se
         if (start := line.rfind(_SERVICE, end)) >= 0:
             service = line[start + len(_SERVICE) :].partition(b'"')[0]
         else:
-            service = routed(request[4], request[5], b'},"tls":{' in line)
+            service = b"" if query.is_exact else routed(request[4], request[5], b'},"tls":{' in line)
         if (not services or service in services) and request[5] != health_path:
             yield line, at, status, seconds, service, request
 

@@ -114,7 +114,8 @@ def test_only_status_200_allows_a_name(balancers: list[Balancer], status: int) -
 def test_service_is_not_asked_about_the_names_of_another(balancers: list[Balancer]) -> None:
     assert names_in(balancers[0].request("s200.other.example.org").certificate) == ["*.other.example.org"]
     assert names_in(balancers[0].request("other.example.org").certificate) == ["other.example.org"]
-    assert not [name for _, _, name in Application.questions if name.endswith("other.example.org")]
+    assert_refused(balancers[0], "other.example.org:1")
+    assert not [name for _, _, name in Application.questions if "other.example.org" in name]
 
 
 def test_flood_orders_nothing_and_leaves_the_service_to_its_visitors(balancers: list[Balancer]) -> None:

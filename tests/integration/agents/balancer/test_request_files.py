@@ -8,10 +8,12 @@ from typing import Any
 
 import pytest
 
+from nexus_agents.balancer.caddy.config import validate_routes
 from nexus_agents.balancer.requests import selection
 from nexus_agents.balancer.requests.main import answer
 from nexus_agents.protocol.requests import RequestQuery
 from tests.support.caddy.access_log import log_line
+from tests.support.caddy.config_reader import route
 
 
 def lines(start: int, end: int) -> bytes:
@@ -73,3 +75,10 @@ def test_summary_stays_small_if_every_path_differs(tmp_path: Path, monkeypatch: 
 def test_password_in_a_whole_url_is_omitted(tmp_path: Path) -> None:
     (log := tmp_path / "access.log").write_bytes(log_line(1, "http://me:hidden@web.test/a/b?c"))
     assert [row.path for row in (*read(log), *read(log, summarizes=True))] == ["/a/b", "/a/b"]
+
+
+def test_exact_query_assigns_no_line_by_todays_routes(tmp_path: Path) -> None:
+    (log := tmp_path / "access.log").write_bytes(log_line(1) + log_line(2).replace(b'"service":"web",', b""))
+    for is_exact, times in ((False, [1, 2]), (True, [1])):
+        [found] = answer(RequestQuery(services=("web",), is_exact=is_exact), log, validate_routes([route()])[0])
+        assert [request.at for request in found] == times

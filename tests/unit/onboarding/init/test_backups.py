@@ -144,6 +144,11 @@ def test_limit_of_a_dump_command_is_stated(tmp_path: Path, driver: str, has_limi
         (CASES["Django and SQLite"][0], ["web"]),
         (CASES["SQLite in an argument"][0], []),  # Bolt and others also use the suffix .db
         (CASES["SQLite in a variable"][0] | {"app.py": "run('PRAGMA locking_mode = EXCLUSIVE')"}, []),
+        (compose("volumes: ['a:/data'], environment: {DB: /data/a.sqlite, MEDIA: /data/uploads}"), ["web"]),
+        (compose("volumes: ['a:/data'], environment: {DB: /data/a.sqlite, STATE: /data/state.json}"), []),
+        (compose("volumes: ['a:/data'], environment: {DB: 'file:/data/a.sqlite?nolock=1'}"), []),
+        (CASES["SQLite in a variable"][0] | {"Dockerfile": f"{DOCKERFILE}CMD litestream replicate -exec app"}, []),
+        (CASES["SQLite in a variable"][0] | {"package.json": '{"dependencies": {"sql.js": "1"}}'}, []),
         (compose("volumes: ['a:/data', 'b:/index'], environment: {URL: 'sqlite:////data/a'}"), []),
         (compose(PICS, "cache: {image: redis}"), []),
         (compose("volumes: ['pics:/app/uploads', 'a:/data']", DB), []),
