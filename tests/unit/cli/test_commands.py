@@ -429,7 +429,7 @@ def test_trust_continues_after_a_host_fails(
     assert capsys.readouterr().err.splitlines() == [
         "error: m1: closed",
         "hint: up?",
-        "error: not confirmed; nothing was changed",
+        "not confirmed; nothing was changed",
         "not pinned: m1, w1",
     ]
     membership.trust(Context(), hosts="w2")

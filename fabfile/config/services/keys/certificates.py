@@ -140,10 +140,7 @@ def find_overlapping_certificates(services: Services, published: Published) -> I
 
 def find_wildcard_errors(services: Services, cluster: Cluster) -> list[str]:
     """Return an error for each wildcard domain for which the load balancers cannot obtain a certificate."""
-    reason = (
-        "a wildcard certificate requires a DNS challenge, which the load balancers do not support; "
-        "set tls to {ask: PATH}, or provide a certificate"
-    )
+    reason = "a wildcard requires a DNS challenge, which the load balancers do not support; set tls.ask or tls.certificate"
     if cluster.internal_ca:
         return []
     return [

@@ -28,8 +28,8 @@ def test_login_link_works_only_once(run_dashboard: Start) -> None:
     status, html, headers = dashboard.get(dashboard.base_path)
     assert (status, "Healthy" in html) == (200, True)
     assert "unsafe" not in headers["Content-Security-Policy"]
-    second = dashboard.get(dashboard.auth.link.partition(str(dashboard.port))[2])
-    assert (second[0], "works once" in second[1], "Set-Cookie" in second[2]) == (403, True, False)
+    second = dashboard.get(dashboard.auth.link.partition(str(dashboard.port))[2], Cookie="")
+    assert (second[0], "works in one browser" in second[1], "Set-Cookie" in second[2]) == (403, True, False)
 
 
 def test_browser_arguments_do_not_contain_the_link(run_dashboard: Start, tmp_path: Path) -> None:

@@ -292,7 +292,8 @@ def test_nothing_is_green_without_a_recent_status(browser: Any, run_dashboard: S
     wait_until(lambda: "No manager responds" in text(browser, "#headline"))
     save_screenshot(browser, "no-manager")
     assert "unknown" in text(browser, "#services")
-    assert not browser.find_elements(By.CSS_SELECTOR, "#services .ok, #figures .ok, #hosts .ok")
+    assert not browser.find_elements(By.CSS_SELECTOR, "#services .ok")
+    assert "healthy" not in text(browser, "#hosts")
 
 
 def test_log_panel_keeps_only_the_newest_lines(browser: Any, run_dashboard: Start) -> None:

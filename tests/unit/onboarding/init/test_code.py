@@ -190,7 +190,8 @@ def test_example_file_gives_no_development_value(tmp_path: Path) -> None:
 def test_files_get_a_volume_or_a_step(tmp_path: Path, files: dict[str, str], volume: str | None) -> None:
     app, services = describe(tmp_path, files, workers=2)
     web: dict[str, Any] = services["web"]
-    assert [entry.split(":")[1] for entry in web.get("volumes", ())] == ([volume] if volume else [])
+    targets = [entry["target"] if isinstance(entry, dict) else entry.split(":")[1] for entry in web.get("volumes", ())]
+    assert targets == ([volume] if volume else [])
     assert ("each restart deletes" in str(app.steps + app.notes), "replicas" in web) == (volume is None, False)
 
 
