@@ -135,7 +135,7 @@ _MONITORING = (
         "requests",
         "Show requests, or the slowest paths",
         ["web --follow", "--status 5xx --since 1h", "--slower-than 1s", "--top"],
-        values={"service": "NAME"},
+        values={"service": "NAME", "slower-than": "DURATION", "status": "CODES"},
     ),
     Entry("dashboard", "Open a live dashboard in the browser", ["", "--read-only --port 9000"]),
     Entry("events", "Show elections, placements, moves and scaling", ["--lines 20", "--follow"]),

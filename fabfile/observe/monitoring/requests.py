@@ -26,7 +26,7 @@ from ...config.yaml.schema import with_suggestion
 from ...config.yaml.validators import duration_validator
 from ...session.console.command import command
 from ...session.console.inputs import load_inventory
-from ...session.console.names import fetch_service_scope
+from ...session.console.names import fetch_service_scope, spell_name
 from ...session.console.options import parse_comma_list
 from ...session.console.output import print_errors, print_json, print_message, print_table
 from ...session.context import Session
@@ -57,7 +57,7 @@ _FIELD_TYPES = {kind: [*get_type_hints(kind).values()] for kind in (LoggedReques
         "top": "list the slowest and the most failing paths instead",
         "lines": f"number of requests (default: {_DEFAULT_LINES}, or {_LINES_WITH_SINCE} with --since)",
         "follow": "stream new requests until Ctrl-C",
-        "json": "print one JSON object per request",
+        "json": "print one JSON object per request, or one document with --top",
     },
 )
 def requests(
@@ -120,9 +120,8 @@ def _select_services(cluster: Cluster, name: str, env: str) -> tuple[str, ...]:
     if not name:
         return own_services(scope)
     if scope.owners and scope.resolve(name) not in scope.owners:
-        raise InputError(
-            [with_suggestion(f"{quote_value(name)}: service not found", name, scope.owners)], "inv service.list"
-        )
+        known = [spell_name(scope.app, owner, service) for service, owner in scope.owners.items()]
+        raise InputError([with_suggestion(f"{quote_value(name)}: service not found", name, known)], "inv service.list")
     return (scope.resolve(name),)
 
 

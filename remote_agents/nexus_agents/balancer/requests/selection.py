@@ -17,10 +17,8 @@ from ..traffic import match_service
 from .files import TIME
 
 _TEXT = rb'[^"\\]*(?:\\.[^"\\]*)*'
-_REQUEST = re.compile(
-    rb'"remote_ip":"([^"]*)","remote_port":"[^"]*",(?:"client_ip":"([^"]*)",)?"proto":"[^"]*",'
-    rb'"method":"([^"]*)","host":"(' + _TEXT + rb')","uri":"([^"?\\]*(?:\\.[^"?\\]*)*)'
-)
+_REQUEST = re.compile(rb'"method":"([^"]*)","host":"(' + _TEXT + rb')","uri":"([^"?\\]*(?:\\.[^"?\\]*)*)')
+_CLIENT = re.compile(rb'"(?:remote|client)_ip":"([^"]*)"')  # the second is that behind a trusted proxy
 _RESPONSE = re.compile(rb'([0-9.e-]+),"size":[0-9]+,"status":([0-9]+)')
 _DURATION, _SERVICE = b',"duration":', b',"service":"'
 # The first `instance` is that of a write, whose proxy has also asked the standby's barrier.
@@ -62,8 +60,8 @@ def select(lines: Iterable[bytes], query: RequestQuery, since: float, routes: Se
         if (start := line.rfind(_SERVICE, end)) >= 0:
             service = line[start + len(_SERVICE) :].partition(b'"')[0]
         else:
-            service = b"" if query.is_exact else routed(request[4], request[5], b'},"tls":{' in line)
-        if (not services or service in services) and request[5] != health_path:
+            service = b"" if query.is_exact else routed(request[2], request[3], b'},"tls":{' in line)
+        if (not services or service in services) and request[3] != health_path:
             yield line, at, status, seconds, service, request
 
 
@@ -76,10 +74,10 @@ def describe(found: Found) -> LoggedRequest:
         at=at,
         status=status,
         seconds=seconds,
-        method=_decode(request[3]),
-        host=_decode(request[4]),
-        path=_decode(_without_origin(request[5])),
-        client=_decode(request[2] or request[1]),
+        method=_decode(request[1]),
+        host=_decode(request[2]),
+        path=_decode(_without_origin(request[3])),
+        client=_decode([b"", *_CLIENT.findall(line, 0, request.start())][-1]),
         service=_decode(service),
         address=address[1].decode() if address else "",
         id=_decode(ids[-1]) if ids else "",
@@ -90,20 +88,23 @@ def summarize(requests: Iterable[Found]) -> list[PathSummary]:
     """Return the totals of each path. Beyond `_MAX_PATHS`, a service's further paths share one entry."""
     totals: dict[tuple[bytes, ...], list[float]] = {}
     for _, _, status, seconds, service, request in requests:
-        if status == _UPGRADED:
+        if status == _UPGRADED or not seconds:  # Caddy logs no duration if the client has stopped reading
             continue
         key: tuple[bytes, ...]
         if status == _NOT_FOUND or not service:  # scanners would fill the table
             key = (service, b"", b"", b"(not found)" if status == _NOT_FOUND else b"(no service)")
-        elif (key := (service, *request.group(3, 4, 5))) not in totals:
-            key = (service, *(text[:_MAX_TEXT_BYTES] for text in (*key[1:3], _VARIABLE_SEGMENT.sub(b"/:id", key[3]))))
+        elif (key := (service, request[1], request[2], request[3])) not in totals:
+            path = _VARIABLE_SEGMENT.sub(b"/:id", key[3][:_MAX_TEXT_BYTES])
+            key = (service, key[1][:_MAX_TEXT_BYTES], key[2][:_MAX_TEXT_BYTES], path)
             if len(totals) >= _MAX_PATHS and key not in totals:
                 key = (service, b"", b"", b"(other paths)")
         total = totals.get(key) or totals.setdefault(key, [0, 0, 0.0, 0.0])
         total[0] += 1
-        total[1] += status >= 500
         total[2] += seconds
-        total[3] = max(total[3], seconds)
+        if status >= 500:
+            total[1] += 1
+        if seconds > total[3]:
+            total[3] = seconds
     return [
         PathSummary(
             _decode(service), _decode(method), _decode(host), _decode(_without_origin(path)), int(n), int(bad), spent, most
