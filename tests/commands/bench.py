@@ -239,6 +239,35 @@ def standby(
         raise Exit(code=1)
 
 
+@command(
+    help={
+        **_HELP,
+        "runs": "rounds at each size and distance (default: 2)",
+        "checkout": "measure the Nexus Ops in this directory, such as an earlier release (default: this one)",
+    }
+)
+def commands(
+    c: Context,
+    runs: int = 2,
+    checkout: str = "",
+    inventory_: str = "",
+    report: str = "",
+    yes: bool = False,
+    debug: bool = False,
+) -> None:
+    """Time the usual commands beside the same jobs by hand, on a small and a large cluster. Wipes the lab's hosts."""
+    from tests.bench.commands import benchmark
+    from tests.bench.commands.cases import CASES
+    from tests.bench.harness.tools import ROOT
+    from tests.bench.lab.cluster import require_spare
+
+    require_linux(_ALTERNATIVE)
+    cluster, count = _load_lab(inventory_, runs)
+    require_spare(cluster)
+    confirm("Wipe all hosts of the lab, including the spare node?", yes)
+    _publish({"bench.commands": benchmark.measure(cluster, Path(checkout or ROOT), CASES, count, print_message)}, report)
+
+
 def _load_lab(inventory_: str, runs: int) -> tuple[Cluster, int]:
     """Return the cluster and the number of runs. Raises RefusedError if the cluster is not the lab."""
     from tests.bench.lab.cluster import require_lab

@@ -279,6 +279,7 @@ _DEVELOPMENT = (
     Entry("docs", "Generate the reference and build the site", [""]),
     Entry("bench.balancer", "Measure the load balancer's throughput", ["--runs 5"]),
     Entry("bench.change", "Measure deploys under load", ["--deploys 10"]),
+    Entry("bench.commands", "Measure the usual commands", ["--runs 1"]),
     Entry("bench.deploy", "Measure cold and no-op deploys", ["--runs 3"]),
     Entry(
         "bench.failover",
