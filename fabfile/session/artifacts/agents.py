@@ -22,6 +22,11 @@ from .model import AgentProgram
 SOURCES = AGENT_SOURCES_DIR
 _MAIN_SOURCE = """import sys
 
+from nexus_agents.common import bytecode
+
+if sys.path[0].startswith(bytecode.INSTALLED):
+    bytecode.enable(sys.path[0])
+
 from nexus_agents.__main__ import main
 
 sys.exit(main(sys.argv[1:]))

@@ -4,8 +4,8 @@ Every call has a timeout and sends the agent's token. A running agent can still 
 token was deleted or the local Consul agent does not respond. `ConnectionStatus` turns such failures into a status that
 systemd shows and `inv status` reads. It tracks each path separately, so that a working call cannot hide a failing one.
 
-The client uses only the standard library. The agents' zip file has no bytecode, so every library is compiled at each
-start, including after a crash: startup took 0.37 s of CPU time with py-consul and its dependencies, and 0.1 s without.
+The client uses only the standard library. Every host call would otherwise import py-consul and its dependencies, which
+takes several times as long as the rest of its start.
 """
 
 from __future__ import annotations

@@ -1,0 +1,49 @@
+"""Import from a zipapp through the cache of bytecode."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from nexus_agents.common import bytecode
+
+MAIN = """
+import sys
+compiled = []
+sys.addaudithook(lambda event, arguments: event == "compile" and compiled.append(arguments[1]))
+import bytecode
+bytecode.enable(sys.path[0], sys.argv[1])
+from nexus_agents.package.module import VALUE
+print(VALUE, any(name.endswith("module.py") for name in compiled))
+"""
+
+
+def run(directory: Path, value: int) -> str:
+    """Return the value that the zipapp imports, and whether it has compiled that module."""
+    with zipfile.ZipFile(directory / "agents.pyz", "w") as archive:
+        archive.write(bytecode.__file__, "bytecode.py")
+        archive.writestr("__main__.py", MAIN)
+        archive.writestr("nexus_agents/__init__.py", "")
+        archive.writestr("nexus_agents/package/__init__.py", "")
+        archive.writestr("nexus_agents/package/module.py", f"VALUE = {value}")
+    return subprocess.check_output([sys.executable, "-I", directory / "agents.pyz", directory / "cache"], text=True).strip()
+
+
+def test_module_is_compiled_once_for_each_upgrade_or_rollback(tmp_path: Path) -> None:
+    assert [run(tmp_path, value) for value in (1, 1, 2, 2, 1)] == ["1 True", "1 False", "2 True", "2 False", "1 True"]
+
+
+@pytest.mark.parametrize("obstacle", ["writable", "link", "file"])
+def test_cache_that_others_could_change_is_not_used(tmp_path: Path, obstacle: str) -> None:
+    run(tmp_path, 1)
+    cache = tmp_path / "cache"
+    if obstacle == "writable":
+        cache.chmod(0o777)
+    else:
+        moved = cache.rename(tmp_path / "moved")
+        cache.symlink_to(moved) if obstacle == "link" else cache.touch()
+    assert run(tmp_path, 1) == "1 True"
