@@ -2,9 +2,11 @@
 
 import gc
 import signal
+import sys
 
 # Allocations between garbage collections (default: 700). A deploy's imports create about 155,000 objects and no garbage.
 _COLLECTION_THRESHOLD = 300_000
+_OWN_PACKAGES = (f"{__name__.partition('.')[0]}.", "nexus_agents.")
 
 
 def main(name: str = "nexus") -> None:
@@ -12,6 +14,9 @@ def main(name: str = "nexus") -> None:
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # background jobs ignore SIGINT; leave that as is
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     gc.set_threshold(_COLLECTION_THRESHOLD)
+    # A command uses few of the modules that it could reach. Libraries import as usual, because some rely on the order.
+    sys.set_lazy_imports_filter(lambda importer, *_: (importer or "").startswith(_OWN_PACKAGES))
+    sys.set_lazy_imports("all")
     from . import program  # noqa: PLC0415  the settings above must apply during the import
 
     try:

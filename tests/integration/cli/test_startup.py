@@ -39,6 +39,10 @@ def test_only_the_named_command_is_loaded() -> None:
     assert [name for name in modules if name.endswith(".commands")] == ["fabfile.health.commands"]
 
 
+def test_own_modules_are_loaded_at_their_first_use() -> None:
+    assert not {"paramiko", "fabfile.health.verify"} & {*state_after("--help", "status")["modules"]}
+
+
 def test_the_bytecode_cache_stays_enabled() -> None:
     assert state_after("--help")["caches_bytecode"]
 
