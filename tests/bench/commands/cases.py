@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 
@@ -22,7 +23,9 @@ class Case:
 
     @property
     def name(self) -> str:
-        return self.command.removesuffix(" --yes") + (" (new application)" if self.project != "demo" else "")
+        return re.sub(" --(yes|accept-risk|file).*", "", self.command) + (
+            " (new application)" if self.project != "demo" else ""
+        )
 
 
 # The by-hand scripts run in a directory that this one prepares.
@@ -65,10 +68,10 @@ CASES = (
     Case("volume.move data w2 --yes", f"rm -rf new; {_MOVE}", True),
     Case("volume.move data w1 --yes", _MOVE, True),
     Case("service.deploy --yes", f"systemctl daemon-reload; {_RESTART}", project="small"),
-    Case("app.remove small --volumes --yes", f"{_STOP}; systemctl daemon-reload; {_START}"),
-    Case("snapshot.save ../snapshot --yes", "tar -cz /etc/nexus | sha256sum"),
-    Case("host.drain m1 --yes", _RESTART),
-    Case("host.undrain m1", "true"),
+    Case("app.remove small --volumes --accept-risk remove:small_s0 --yes", f"{_STOP}; systemctl daemon-reload; {_START}"),
+    Case("snapshot.save ../snapshot", "tar -cz /etc/nexus | sha256sum"),
+    Case("host.drain w2 --yes", _RESTART),
+    Case("host.undrain w2", "true"),
     Case("add-worker SPARE --yes", f"cp /usr/local/bin/consul .; systemctl daemon-reload; {_RESTART}"),
     Case("host.remove w3 --yes", f"rm -f consul; systemctl daemon-reload; {_RESTART}"),
 )
