@@ -9,12 +9,17 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
+from threading import Lock
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import RolloutState
 
+from ..common.concurrency import start_in_background
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import pluralize
 from ..common.polling import Attempts
@@ -107,37 +112,48 @@ class CheckResult:
 
 
 def run_checks(session: Session, health: ClusterHealth) -> Iterator[CheckResult]:
-    """Run all checks in turn. A failed check does not affect the others."""
+    """Yield the result of each check. A failed check does not affect the others."""
     yield from (_select_problems(health, kind, others) for kind, others in _STATUS_CHECKS.items())
     yield _check_services(health)
     if health.cluster.dns:
         yield _select_problems(health, ProblemKind.DNS_RECORDS, _DNS_BLOCKERS)
     if replicated_databases(health.consul.services_health):
         yield _select_problems(health, ProblemKind.DATABASE_DOWN, _DATABASE_RISKS)
-    yield from run_probes(session, health)
+    name, managers = "a test service registers, passes its check and deregisters", _reachable_managers(session, health)
+    probes = start_probes(session, health)
+    # This one stays in the main thread, so that Ctrl-C still removes the test service.
+    registration = _run_check(name, lambda: _check_service_registration(managers))
+    yield from (probe.result() for probe in probes)
     yield _run_check("the certificates are not about to expire", lambda: _check_certificates(health))
-    name = "a test service registers, passes its check and deregisters"
-    yield _run_check(name, lambda: _check_service_registration(_reachable_managers(session, health)))
+    yield registration
 
 
-def run_probes(session: Session, health: ClusterHealth) -> Iterator[CheckResult]:
-    """Run the probes, which change nothing. `inv doctor` runs these too."""
+def start_probes(session: Session, health: ClusterHealth, *, in_turn: bool = False) -> list[Future[CheckResult]]:
+    """Start the probes, which change nothing. `inv doctor` runs these too.
+
+    Args:
+        in_turn: Run one at a time, because the caller needs most of the ten sessions that sshd allows on a connection.
+    """
+    turn = Lock() if in_turn else nullcontext()
     unreachable = _unreachable_hosts(health)
     managers = [name for name in unreachable if health.cluster.host(name).has_role("manager")]
 
     def run(kind: ProblemKind, probe: Probe, skipped: Sequence[str], error_kind: ProblemKind | None = None) -> CheckResult:
         try:
-            problems, summary = probe(session, health)
+            with turn:
+                problems, summary = probe(session, health)
         except NexusError as error:
             problems, summary = [Problem.plain(error_kind or kind, error.first_line)], ""
         return _result(kind, problems, skipped, summary)
 
-    yield run(ProblemKind.API_FAILING, _probe_api, managers)
-    yield run(ProblemKind.PORTS_BLOCKED, probe_ports, unreachable)
-    yield run(ProblemKind.SERVICE_UNREACHABLE, _probe_routing, unreachable, ProblemKind.ROUTING_UNKNOWN)
-    if health.cluster.dns:
-        yield run(ProblemKind.PUBLIC_PORT_CLOSED, _probe_public_ports, ())
-    yield replace(run(ProblemKind.LOG_ERRORS, _probe_logs, unreachable), passed=not unreachable)  # lines only warn
+    checks: list[Callable[[], CheckResult]] = [
+        partial(run, ProblemKind.API_FAILING, _probe_api, managers),
+        partial(run, ProblemKind.PORTS_BLOCKED, probe_ports, unreachable),
+        partial(run, ProblemKind.SERVICE_UNREACHABLE, _probe_routing, unreachable, ProblemKind.ROUTING_UNKNOWN),
+        *([partial(run, ProblemKind.PUBLIC_PORT_CLOSED, _probe_public_ports, ())] if health.cluster.dns else []),
+        lambda: replace(run(ProblemKind.LOG_ERRORS, _probe_logs, unreachable), passed=not unreachable),  # lines only warn
+    ]
+    return [start_in_background(check) for check in checks]
 
 
 def _select_problems(health: ClusterHealth, kind: ProblemKind, others: Sequence[ProblemKind]) -> CheckResult:

@@ -255,7 +255,7 @@ class Collector:
     def _update_diagnostics(self) -> ProblemKeys:
         files, stale = self._load_files()
         diagnostics, records, cpu_history = (
-            collect_diagnostics(self._session, files),
+            collect_diagnostics(self._session, files, in_turn=True),
             read_audit_records(self._session),
             read_cpu_history(self._session),
         )

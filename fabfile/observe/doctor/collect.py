@@ -26,7 +26,7 @@ from ...deploy.delivery.file_plan import plan_service_files
 from ...deploy.plan.observe import fetch_published
 from ...health.model import ClusterHealth
 from ...health.queries import cluster_health_from_facts
-from ...health.verify import run_probes
+from ...health.verify import start_probes
 from ...session.artifacts import agents
 from ...session.artifacts.binaries import cache_dir, load_pins
 from ...session.artifacts.model import Program, parse_version
@@ -73,22 +73,32 @@ class OperatorFiles:
     warnings: tuple[str, ...] = ()
 
 
-def collect_diagnostics(session: Session, files: OperatorFiles) -> Diagnostics:
-    """Collect all diagnostics once. Sources that are unreachable or unreadable are omitted and raise no error."""
+def collect_diagnostics(session: Session, files: OperatorFiles, *, in_turn: bool = False) -> Diagnostics:
+    """Collect all diagnostics once. Sources that are unreachable or unreadable are omitted and raise no error.
+
+    `in_turn` is as in `start_probes`.
+    """
     cluster = session.cluster
     facts, probe_errors = session.probe()
     health = cluster_health_from_facts(session, facts, probe_errors)
     results, query_errors = for_each_host(
         [session[name] for name in facts], lambda remote: fetch_host_diagnostics(remote, whole=True)
     )
+    secrets = _read_or_default(Vault(cluster.state).load, None)
+    links, link_errors = _test_links(session, facts, secrets.mesh if secrets else {})
+    # These start only now, because their load would distort the times of the clocks and the links.
+    probes = start_probes(session, health, in_turn=in_turn)
     members = _read_members(session, health)
     published = read_published_services(session.via_running(facts).stale_store)
     specs, domains = _specs_and_domains(health, published, files.services)
     services = with_undeployed(deployed_services(published or Published()), files.services)
     maintenance, history_error = try_read_maintenance_history(cluster.state)
     state = StateDirectory(cluster.state)
-    secrets = _read_or_default(Vault(cluster.state).load, None)
-    links, link_errors = _test_links(session, facts, secrets.mesh if secrets else {})
+    agents_checksum, notifications = _read_or_default(_agents_checksum, ""), _read_notifications(session, health)
+    unknown, altered = (
+        _read_unknown_credentials(session, health),
+        _find_altered_service_files(session, health, facts, secrets),
+    )
     return Diagnostics(
         health,
         time.time(),
@@ -96,20 +106,20 @@ def collect_diagnostics(session: Session, files: OperatorFiles) -> Diagnostics:
         {name: vitals for name, (vitals, _) in results.items()},
         {error.host: error.short_reason for error in query_errors},
         {name: clock for name, (_, clock) in results.items() if clock},
-        tuple(problem for check in run_probes(session, health) for problem in check.problems),
+        tuple(problem for probe in probes for problem in probe.result().problems),
         members,
         specs,
         domains,
         tuple(_parse_certificates(facts, {name: v for name, (v, _) in results.items()})),
         {fact.lock.id for fact in facts.values() if fact.lock and not is_other_process(fact.lock.origin)},
         dict(_program_versions(_read_or_default(state.versions, {}), members)),
-        _read_or_default(_agents_checksum, ""),
+        agents_checksum,
         maintenance,
         (*files.errors, *([history_error] if history_error else ())),
         files.warnings,
-        _read_notifications(session, health),
-        _read_unknown_credentials(session, health),
-        altered_service_files=_find_altered_service_files(session, health, facts, secrets),
+        notifications,
+        unknown,
+        altered_service_files=altered,
         mesh_keys=_current_mesh_keys(secrets, facts),
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},

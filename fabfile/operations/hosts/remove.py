@@ -232,7 +232,7 @@ def _leave_gracefully(remote: Remote, others: Sequence[Remote], report: Reporter
     report("leaving Consul")
     with suppress(HostError):  # Consul is not running, or takes longer to leave than the request timeout
         Consul(remote).request("PUT", "/v1/agent/leave")
-    stopped = remote.run(["systemctl", "disable", "--now", "consul.service"])  # otherwise it restarts and rejoins
+    stopped = remote.run(["systemctl", "disable", "--no-reload", "--now", "consul.service"])  # otherwise it would rejoin
     if stopped.code != 0:
         raise command_error(remote.host, stopped)
 

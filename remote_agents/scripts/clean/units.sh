@@ -3,10 +3,11 @@
 # Check the content of the unit file, because the host's original consul.service may already have been restored.
 is_managed_unit() { grep -qs 'Nexus Ops' "$root/etc/systemd/system/$1"; }
 
+# Each reload takes systemd a third of a second, so `reload_units` makes one for all.
 disable_units() {
   for unit; do
     is_managed_unit "$unit" || continue
-    live systemctl disable --quiet --now "$unit" 2>/dev/null || :
+    live systemctl disable --no-reload --quiet --now "$unit" 2>/dev/null || :
     say "step stop $unit"
   done
 }

@@ -547,9 +547,9 @@ def test_network_is_removed_after_consul_has_stopped(shell: str, root: Path) -> 
         call for call in log.read_text().splitlines() if re.search(r"^(ip|dpkg) |--now (consul|nexus-(mesh|net))", call)
     ]
     assert calls == [
-        "systemctl disable --quiet --now consul.service",
-        "systemctl disable --quiet --now nexus-mesh.service",
-        "systemctl disable --quiet --now nexus-network.service",
+        "systemctl disable --no-reload --quiet --now consul.service",
+        "systemctl disable --no-reload --quiet --now nexus-mesh.service",
+        "systemctl disable --no-reload --quiet --now nexus-network.service",
         "ip link delete dev nexus-wg",
         "ip link delete dev nexus0",
         "ip route delete unreachable 10.77.0.0/16 metric 1000",

@@ -113,7 +113,7 @@ def test_log_line_is_only_a_warning(message: str, monkeypatch: pytest.MonkeyPatc
     remotes["m2"].run = lambda *_, **__: CommandResult(0, entry.encode(), "")
     health = evaluate_health(CLUSTER, {h.name: bare_facts() for h in CLUSTER.hosts}, {}, ConsulStatus())
     monkeypatch.setattr(verify, "Consul", FakeConsul)
-    (result,) = (check for check in verify.run_probes(remotes, health) if check.name == LOGS)
+    (result,) = (probe.result() for probe in verify.start_probes(remotes, health) if probe.result().name == LOGS)
     assert (result.passed, result.json()["warning"]) == (True, True)
     assert result.line.startswith("WARN")
     assert message in result.detail
