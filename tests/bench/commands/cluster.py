@@ -114,10 +114,8 @@ def demo_cluster(lab: Cluster, program: Path) -> Iterator[BenchCluster]:
     WORK.mkdir(parents=True)
     [node] = [node for node in NODES if node.name == SPARE]
     direct = lab_targets(lab, WORK)
-    wipe(everything := (*direct, replace(direct[0], name=SPARE, ssh=node.ssh)))
-    demo_services.ensure_demo_image()
+    everything = (*direct, replace(direct[0], name=SPARE, ssh=node.ssh))
     with Uplink() as uplink:
-        uplink.callback(wipe, everything)
         *targets, spare = (
             replace(t, port=uplink.relay(t.ssh, t.port), known_hosts=WORK / "known_hosts") for t in everything
         )
@@ -125,6 +123,9 @@ def demo_cluster(lab: Cluster, program: Path) -> Iterator[BenchCluster]:
         spare.known_hosts.write_text(
             "".join(f"[{t.ssh}]:{t.port} {run_on_node(t.name, public_key)}" for t in (*targets, spare))
         )
+        wipe([*targets, spare])
+        uplink.callback(wipe, [*targets, spare])
+        demo_services.ensure_demo_image()
         hosts = yaml.safe_load(nexus_inventory(replace(lab, name="commands"), targets, firewall=True))
         hosts["defaults"] |= {"user": spare.user, "key": str(spare.key)}
         services = yaml.safe_load(shipped := (tools.ROOT / "services.yml").read_text())
@@ -136,7 +137,8 @@ def demo_cluster(lab: Cluster, program: Path) -> Iterator[BenchCluster]:
             program, uplink, next(t for t in targets if t.name == "w1"), f"{spare.ssh} --port {spare.port}"
         )
         cluster.nexus(f"secrets.set {demo_services.DEMO_SECRET_NAME} --file ../secret --yes")
-        for command in ("deploy --hosts all --yes", "volume.move data w1 --yes", "snapshot.save ../snapshot"):
+        # After a backup, no scheduled one stops the service during a round.
+        for command in ("deploy --hosts all --yes", "volume.move data w1 --yes", "volume.backup data --yes"):
             cluster.nexus(command)
         run_on_node("w1", "rm -rf /var/tmp/by-hand")
         run(cluster.by_hand(SET_UP), WORK)
