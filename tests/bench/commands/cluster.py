@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import yaml
 
@@ -91,7 +92,9 @@ class BenchCluster:
 def install(checkout: Path) -> Path:
     """Install the checkout as a user would, and return its `nexus`."""
     subprocess.run([sys.executable, "-m", "venv", "--clear", WORK.with_name("installed")], check=True)
-    subprocess.run([WORK.with_name("installed") / "bin/pip", "install", "--quiet", checkout], check=True)
+    with TemporaryDirectory() as directory:  # pip leaves its build in the directory that it installs
+        copy = shutil.copytree(checkout, f"{directory}/copy", ignore=shutil.ignore_patterns(".*", "build", "__pycache__"))
+        subprocess.run([WORK.with_name("installed") / "bin/pip", "install", "--quiet", copy], check=True)
     return WORK.with_name("installed") / "bin/nexus"
 
 

@@ -10,7 +10,7 @@ def test_each_case_has_its_own_row():
     assert len({case.name for case in CASES}) == len(CASES)
 
 
-def test_medians_are_shown_beside_the_job_by_hand_and_growth_is_judged():
+def test_medians_are_shown_beside_the_job_by_hand_and_growth_is_checked():
     text = render({("logs hello", "small, near"): [(1, 0.3), (2, 0.4), (9, 0.5)], ("logs hello", "large, near"): [(4, 0.4)]})
     assert "| logs hello | 2.00 (0.40) | 4.00 (0.40) |" in text
     assert "- MISSED: `logs hello`, large against small (at most 1.5): 2.00" in text

@@ -75,6 +75,7 @@ def test_unauthenticated_request_gets_the_login_service_response(
         "Forwarded-Host": "a.test",
         "Forwarded-Proto": "https",
         "Forwarded-For": "127.0.0.1",
+        "Request-Id": response.headers["X-Request-Id"],
     }
     paths = ("/ADMIN", "//admin/x", "/%61dmin")
     assert [balancer.request("a.test", path).status for path in paths] == [302] * len(paths)

@@ -106,7 +106,7 @@ def test_cpu_history_is_loaded_with_the_full_check(shared: SharedState, consul: 
 
 
 def test_drill_report_is_loaded_even_if_the_full_check_fails(monkeypatch: pytest.MonkeyPatch, shared: SharedState) -> None:
-    monkeypatch.setattr("fabfile.observe.dashboard.collector.collect_diagnostics", lambda *_: 1 / 0)
+    monkeypatch.setattr("fabfile.observe.dashboard.collector.collect_diagnostics", lambda *_, **__: 1 / 0)
     wait_for_state(shared, lambda state: state.diagnostics or state.diagnostics_error, 60)
     record = drill_records.passed()
     files.save_record(shared.current.cluster.state / "drills", record)
@@ -117,7 +117,7 @@ def test_failed_full_check_shows_its_error_until_one_succeeds(
     monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("fabfile.observe.dashboard.collector.collect_diagnostics", lambda *_: 1 / 0)
+        patch.setattr("fabfile.observe.dashboard.collector.collect_diagnostics", lambda *_, **__: 1 / 0)
         shared = request.getfixturevalue("shared")
         wait_for_state(shared, lambda state: "ZeroDivisionError" in state.diagnostics_error, 30)
     wait_for_state(shared, lambda state: state.diagnostics and not state.diagnostics_error, 60)
