@@ -133,7 +133,7 @@ function describeOutcome() {
   return declinedRun === run.number ? "canceled" : `failed with exit code ${run.code}`;
 }
 
-// The header names a command that is running, or whose failure nobody has seen. A click opens its output.
+// The header names a command that is running, or whose failure the user has not seen. A click opens its output.
 function showActivity() {
   const hasFailed = Boolean(run?.code) && declinedRun !== run.number;
   $("activity").hidden = !run || !(run.code === null || (hasFailed && seenRun !== run.number));

@@ -214,7 +214,7 @@ RUN_ON_HOST = Stream(
     max_output=0,
 )
 
-READ_REQUESTS = Stream(  # a follower ends by itself, because sshd may not notice that the operator is gone
+READ_REQUESTS = Stream(  # a follower has a time limit, because sshd may not notice that the operator is gone
     "requests", "balancer.requests.main", lambda: lazy.requests.RequestQuery, timeout=120, max_output=1 << 27
 )
 
