@@ -45,7 +45,7 @@ def is_sqlite_volume(volume: str, services: Services, repository: Repository, ap
         for mount in (mount for mount in service.volumes if mount.source == volume and not mount.read_only):
             code = _build_context(service, repository)
             in_code = find_sqlite_files(code, "/", "") if code else []
-            settings = [*map("=".join, service.env.items()), *(service.command or ())]
+            settings = _list_settings(service)
             own = [service.image or "", *settings, *_read_build_files(service, code)]
             if database_data_directory(service.image or "") or re.search(_EXCLUSIVE_SQLITE, "\n".join(own)):
                 return False
@@ -62,10 +62,15 @@ def is_sqlite_volume(volume: str, services: Services, repository: Repository, ap
     return found
 
 
+def _list_settings(service: Service) -> list[str]:
+    return [*map("=".join, service.env.items()), *(service.command or ())]
+
+
 def _read_build_files(service: Service, code: Repository | None) -> Iterator[str]:
-    for name in (service.image_build.dockerfile, "package.json") if code and service.image_build else ():
-        with suppress(OSError, InputError):
-            yield code.read(name) if code else ""
+    if code and service.image_build:
+        for name in (service.image_build.dockerfile, "package.json"):
+            with suppress(OSError, InputError):
+                yield code.read(name)
 
 
 def _is_below(path: str, target: str) -> bool:
@@ -83,7 +88,7 @@ def _build_context(service: Service, repository: Repository) -> Repository | Non
 
 def _database_paths(service: Service, repository: Repository) -> Iterator[str]:
     """Yield the settings and the paths in the code that may locate a database file."""
-    settings = [*map("=".join, service.env.items()), *(service.command or ())]
+    settings = _list_settings(service)
     if (build := service.image_build) and (code := _build_context(service, repository)):
         with suppress(OSError, InputError):
             yield from (data.path for data in find_sqlite_files(code, "/", ""))

@@ -61,5 +61,5 @@ def enable(archive: str, cache: str = CACHE) -> None:
         os.mkdir(cache, 0o755)
     with suppress(OSError):
         found = os.lstat(cache)
-        if found.st_uid in (0, os.geteuid()) and not found.st_mode & 0o022:  # whoever can write to it can run code here
+        if found.st_uid in (0, os.geteuid()) and not found.st_mode & 0o022:  # any other writer could run code here
             sys.meta_path.insert(0, _Finder(archive, cache))
