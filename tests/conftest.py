@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from fabfile.session.console.signals import raise_on_ctrl_c
+from nexus_agents.worker.files import temporary
 from tests.support import platforms
 
 pytest.register_assert_rewrite("tests.support.golden")  # so that a mismatch is shown as a diff
@@ -159,6 +160,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Exclude modules and test items from garbage collection: they live until the end, and scanning them is slow."""
     gc.freeze()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _no_temporary_directories(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Keep the worker under test out of this machine's /var/lib, whose content would change the units that it renders."""
+    temporary._PARENT = str(tmp_path_factory.getbasetemp() / "missing" / "tmp")
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -22,7 +22,8 @@ def script_with_fakes(name: str, programs: Path, *, alone: bool = False) -> str:
     assert lines.count(f"{PATH_LINE}\n") == 1
     value = str(programs) if alone else f"{programs}:{PATH}"
     lines[lines.index(f"{PATH_LINE}\n")] = f"PATH={shlex.quote(value)}\n"
-    return "".join(lines)
+    # The operator passes an empty root, with which the script would write to this machine's own /var/lib.
+    return "".join(lines).replace("$root/var/lib/nexus-worker", f"${{root:-{programs}}}/var/lib/nexus-worker")
 
 
 def script_file(name: str, directory: Path, programs: Path, *, alone: bool = False) -> Path:
