@@ -160,8 +160,10 @@ class WorkerAgent:
     def _poll_interval(self) -> float:
         if self._is_launching and now() - self._acted_at < LAUNCH_PERIOD:
             return LAUNCH_POLL_INTERVAL
-        if any(each.history.draining_since is not None for each in self._evaluations.values()):
-            return BUSY_POLL_INTERVAL
+        if draining := [name for name, each in self._evaluations.items() if each.history.draining_since is not None]:
+            # A stop-first service is down during its drain, so the wait ends with the drain's minimum.
+            waits = (at + self._drain_time - now() for at in map(self._publisher.withdrawn_at, draining) if at is not None)
+            return min((BUSY_POLL_INTERVAL, *(wait + 0.001 for wait in waits if wait > 0)))
         report = self._reporter.last_report()
         is_busy = report is None or any(instance.state in _TRANSIENT_STATES for instance in report.services.values())
         return BUSY_POLL_INTERVAL if is_busy and now() - self._acted_at < BUSY_PERIOD else POLL_INTERVAL

@@ -1,6 +1,7 @@
 """Call systemctl, and write and remove the managed unit files.
 
-Functions take all instances of a reconciliation at once, because each `daemon-reload` parses every unit of the host.
+Each `daemon-reload` parses every unit of the host. Functions therefore take all instances of a reconciliation at once, and
+reload only for a unit that systemd has loaded. It loads a new unit on its first use, and forgets one that has stopped.
 """
 
 from __future__ import annotations
@@ -153,7 +154,7 @@ def start_pulls(specs: Collection[ServiceSpec]) -> None:
         os.makedirs(RUNTIME_DIR, mode=0o700, exist_ok=True)
         _unlink(pull_output_path(spec.instance), pull_layers_path(spec.instance))
         write_atomically(f"{UNIT_DIR}/{pull_unit(spec.instance)}", render_pull_unit(spec), 0o644)
-    _reload_and_restart([pull_unit(spec.instance) for spec in specs])
+    _restart([pull_unit(spec.instance) for spec in specs], reload=True)
 
 
 def remove_pulls(names: Collection[str]) -> None:
@@ -164,11 +165,22 @@ def remove_pulls(names: Collection[str]) -> None:
         _unlink(f"{UNIT_DIR}/{pull_unit(name)}", pull_output_path(name), pull_layers_path(name))
 
 
-def _reload_and_restart(units: Collection[str]) -> None:
+def _restart(units: Collection[str], *, reload: bool) -> None:
     if units:
-        systemctl("daemon-reload")
+        if reload:
+            systemctl("daemon-reload")
         systemctl("reset-failed", *units)
         systemctl("restart", "--no-block", *units)
+
+
+def _have_load_state(units: Collection[str], state: str) -> bool:
+    """Return whether systemd reports this LoadState for each of the units. False if it does not respond."""
+    try:
+        return bool(units) and systemctl("show", "--property", "LoadState", "--value", *units).split() == [state] * len(
+            units
+        )
+    except SystemdError:
+        return False
 
 
 def _unlink(*paths: str) -> None:
@@ -218,14 +230,16 @@ def start(specs: Collection[ServiceSpec], host: str) -> dict[str, str]:
     Returns:
         The error of each instance whose files are missing or cannot be written. The others are started.
     """
-    errors = {}
+    units = [unit(spec.instance) for spec in specs for unit in (unit_name, volumes_unit)]
+    errors, were_unknown = {}, _have_load_state(units, "not-found")
     for spec in specs:
         try:
             _write_instance(spec, host)
         except OSError as error:
             errors[spec.instance] = str(error)
     written = [spec.instance for spec in specs if spec.instance not in errors]
-    _reload_and_restart([unit_name(name) for name in written])
+    is_loaded = were_unknown and _have_load_state([unit for unit in units if Path(UNIT_DIR, unit).exists()], "loaded")
+    _restart([unit_name(name) for name in written], reload=not is_loaded)
     _unlink(*map(_start_marker, written))
     return errors
 
@@ -268,8 +282,9 @@ def remove(names: Collection[str]) -> None:
         _unlink(env_path(name), exports_path(name), _start_marker(name), anonymous_volumes.inspect_path(name, RUNTIME_DIR))
         _unlink(f"{UNIT_DIR}/{volumes_unit(name)}", f"{UNIT_DIR}/{unit_name(name)}")  # last, so an interruption is repaired
     if names:
-        systemctl("daemon-reload")
         systemctl("reset-failed", *map(unit_name, names))
+        if not _have_load_state([unit_name(name) for name in names], "not-found"):
+            systemctl("daemon-reload")
 
 
 def kill(names: Collection[str]) -> None:

@@ -19,7 +19,7 @@ EMPTY_COMMAND = f'-/bin/sh -c "find {_SECOND_TARGET} -mindepth 1 -delete 2>/dev/
 
 
 def unit_lines(spec: ServiceSpec) -> list[str]:
-    """Return the [Service] settings that mount the directory, and empty it before each start and after each stop.
+    """Return the [Service] settings that mount the directory, and empty it after each stop.
 
     The service's own user empties the directory, because the agent may not delete that user's files. Call `create` first.
     """
@@ -27,7 +27,17 @@ def unit_lines(spec: ServiceSpec) -> list[str]:
     if not (is_needed(spec) and os.path.isdir(directory := f"{_PARENT}/{spec.instance}")):
         return []
     mounts = (f"BindPaths={directory}:{target}" for target in (_TARGET, _SECOND_TARGET))
-    return [*mounts, f"ExecStartPre={EMPTY_COMMAND}", f"ExecStopPost={EMPTY_COMMAND}"]
+    # A power loss leaves files. The command is omitted otherwise, because setting up its sandbox would delay each start.
+    before = [] if _is_empty(directory) else [f"ExecStartPre={EMPTY_COMMAND}"]
+    return [*mounts, *before, f"ExecStopPost={EMPTY_COMMAND}"]
+
+
+def _is_empty(directory: str) -> bool:
+    try:
+        with os.scandir(directory) as entries:
+            return not any(entries)
+    except OSError:  # the service may have changed its mode
+        return False
 
 
 def is_needed(spec: ServiceSpec) -> bool:

@@ -118,7 +118,7 @@ def test_interrupted_start_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_instances_start_with_one_reload_although_one_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    fake_systemctl(tmp_path, monkeypatch, f'echo "$*" >>{tmp_path}/log')
+    fake_systemctl(tmp_path, monkeypatch, f'[ $1 = show ] || echo "$*" >>{tmp_path}/log')
     monkeypatch.setattr(systemd, "RUNTIME_DIR", str(tmp_path))
     monkeypatch.setattr("nexus_agents.worker.units.service.RUNTIME_DIR", str(tmp_path))
     errors = systemd.start([at_address(2), spec("api", secrets_digest="missing"), at_address(3, slot=2)], "w1")
@@ -127,3 +127,19 @@ def test_instances_start_with_one_reload_although_one_fails(tmp_path: Path, monk
     assert (tmp_path / "log").read_text() == f"daemon-reload\nreset-failed {units}\nrestart --no-block {units}\n"
     assert {'NEXUS_INSTANCE="web.2"', 'NEXUS_SERVICE="web"'} <= set((tmp_path / "web.2.env").read_text().split())
     assert systemd.list_units(["web.2", "api"])[0] == {"web.2": Unit("r1", "inactive", address="198.19.1.3")}
+
+
+@pytest.mark.parametrize(
+    ("with_file", "without_file", "reloads"),
+    [("loaded", "not-found", 0), ("loaded", "loaded", 2), ("not-found", "not-found", 1)],
+    ids=["systemd follows the files", "it retains an earlier unit", "it has not noticed the new file"],
+)
+def test_systemd_is_reloaded_only_if_it_differs_from_the_files(tmp_path, monkeypatch, with_file, without_file, reloads):
+    state = f"if [ -e {tmp_path}/units/$unit ]; then echo {with_file}; else echo {without_file}; fi"
+    script = f'if [ $1 = show ]; then shift 4; for unit; do {state}; done; else echo "$1" >>{tmp_path}/log; fi'
+    fake_systemctl(tmp_path, monkeypatch, script)
+    monkeypatch.setattr(systemd, "RUNTIME_DIR", str(tmp_path))
+    monkeypatch.setattr("nexus_agents.worker.units.service.RUNTIME_DIR", str(tmp_path))
+    systemd.start([spec()], "w1")
+    systemd.remove(["web"])
+    assert (tmp_path / "log").read_text().split().count("daemon-reload") == reloads
