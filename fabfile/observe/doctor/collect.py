@@ -31,7 +31,7 @@ from ...session.artifacts import agents
 from ...session.artifacts.binaries import cache_dir, load_pins
 from ...session.artifacts.model import Program, parse_version
 from ...session.consul_client.acl_sync import find_unknown_credentials
-from ...session.consul_client.api import Consul
+from ...session.consul_client.api import STATUS_LEFT, Consul
 from ...session.consul_client.lock_holders import is_other_process
 from ...session.consul_client.published_services import read_published_services
 from ...session.consul_client.unknown_credentials import UnknownCredential
@@ -55,7 +55,6 @@ from .checks.outages import MAX_DATABASE_ROUND_TRIP
 from .model import Certificate, CertificateKind, ConsulMember, Diagnostics
 
 _LINK_TIMEOUT = 3.0  # seconds; keepalives maintain the session, so a working link replies at once
-_MEMBER_STATUS_LEFT = 3  # Serf's status code for a member that has left the cluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +202,7 @@ def _read_members(session: Session, health: ClusterHealth) -> tuple[ConsulMember
                 str(m["Name"]), str(m["Addr"]), m["Status"] == 1, str(m["Tags"].get("build", "?")).partition(":")[0]
             )
             for m in members
-            if m["Status"] != _MEMBER_STATUS_LEFT
+            if m["Status"] != STATUS_LEFT
         )
     return None
 

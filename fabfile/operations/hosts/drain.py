@@ -97,7 +97,7 @@ def wait_until_empty(session: Session, host: str, report: Callable[[str], None])
         RefusedError: No primary acknowledges the drain, placement is paused, or the drain was cancelled.
     """
     started_at, reported, changed_at = time.monotonic(), "", time.monotonic()
-    polls = poll(lambda: fetch_services_health(session))
+    polls = poll(lambda: fetch_services_health(session), quick=True)
     while True:
         health = next(polls)
         state = drain_state(health, host)

@@ -6,6 +6,7 @@ Every step is safe to repeat, so an interrupted removal can be resumed.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from concurrent.futures import wait
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -13,6 +14,7 @@ from functools import partial
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.hosts import DrainPurpose
 
+from ...common.concurrency import start_in_background
 from ...common.errors import HostError, HostKeyError, RefusedError
 from ...common.formatting import Reporter
 from ...common.polling import Attempts
@@ -25,7 +27,7 @@ from ...deploy.rollout import gates
 from ...health.postgres.status import replicated_databases
 from ...health.queries import fetch_services_health
 from ...session.console.output import print_message
-from ...session.consul_client.api import Consul, member_liveness, query_first_server
+from ...session.consul_client.api import STATUS_LEFT, Consul, member_liveness, query_first_server
 from ...session.consul_client.kv import KvStore
 from ...session.consul_client.published_services import publish_hosts, read_published_hosts, read_published_services
 from ...session.context import Session
@@ -60,6 +62,7 @@ _AGENT_NAMES = (
     "nexus-backup-scheduler",
     "nexus-metrics",
 )
+_LEAVE_POLL_INTERVAL = 0.1  # seconds
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
 
 
@@ -200,7 +203,8 @@ def fetch_membership(session: Session, name: str) -> tuple[bool | None, DrainPur
 
 def purge_host(session: Session, name: str) -> None:
     """Delete the host's member entry and keys from Consul."""
-    prune_member(name, session.managers)
+    if name in session.query(member_liveness):  # usually it is pruned already, and each manager would be asked in vain
+        prune_member(name, session.managers)
     delete_host_keys(name, session.managers)
 
 
@@ -230,11 +234,27 @@ def _leave_gracefully(remote: Remote, others: Sequence[Remote], report: Reporter
     if remote.host.has_role("manager"):
         transfer_leadership(remote, others, report)
     report("leaving Consul")
-    with suppress(HostError):  # Consul is not running, or takes longer to leave than the request timeout
-        Consul(remote).request("PUT", "/v1/agent/leave")
+    leave = start_in_background(partial(Consul(remote).request, "PUT", "/v1/agent/leave"))
+    # After it has left, Consul waits for three seconds, in which the news would reach 100,000 members. A server also uses
+    # them to finish its clients' requests. The request fails if Consul is not running, or takes longer than its timeout.
+    while not wait([leave], _LEAVE_POLL_INTERVAL).done:
+        if not remote.host.has_role("manager") and _has_left(remote.host.name, others):
+            break
+    if leave.done():
+        with suppress(HostError):
+            leave.result()
     stopped = remote.run(["systemctl", "disable", "--no-reload", "--now", "consul.service"])  # otherwise it would rejoin
     if stopped.code != 0:
         raise command_error(remote.host, stopped)
+
+
+def _has_left(name: str, others: Sequence[Remote]) -> bool:
+    """Return whether a manager lists the member as having left, as opposed to leaving or failed."""
+    try:
+        members = query_first_server(others, lambda consul: consul.agent.members())
+    except HostError:
+        return False
+    return any(member["Name"] == name and member["Status"] == STATUS_LEFT for member in members)
 
 
 def _finish_leaving(name: str, others: Sequence[Remote], is_replaced: bool) -> None:

@@ -24,7 +24,7 @@ from ..ssh.remote import Remote
 
 _ELECTION_TIMEOUT = 6.0  # seconds; less than the 7 s for which a server that knows of no leader holds a request itself
 _ELECTION_INTERVAL = 0.25  # seconds
-_STATUS_ALIVE = 1  # Serf member status
+_STATUS_ALIVE, STATUS_LEFT = 1, 3  # Serf member status
 
 
 class ConsulApiError(HostError, ConsulException):  # type: ignore[misc]

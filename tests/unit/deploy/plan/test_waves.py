@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from hypothesis import given
 from hypothesis import strategies as st
 
 from fabfile.config.model.cluster import Cluster
-from fabfile.deploy.plan.diff import HostPlan, diff_host
+from fabfile.deploy.plan.diff import HostPlan, UnitAction, UnitChange, diff_host
 from fabfile.deploy.plan.waves import Wave, plan_waves
 from fabfile.session.facts.manifest import Manifest, text_file
+from fabfile.session.facts.paths import MESH_PEERS_FILE, MESH_UNIT
 from tests.support.samples.cluster import bare_facts, facts_for, make_cluster
 
 DESIRED = Manifest(files=(text_file("/a", "a"),))
@@ -125,3 +128,26 @@ def test_new_balancer_follows_existing_balancers() -> None:
     """They must know about it before it requests its first certificate."""
     waves = plan_waves(CLUSTER, plans(CLUSTER), MANAGERS, None, joining=["lb1"])
     assert [" ".join(w.hosts) for w in waves][-2:] == ["lb2", "lb1"]
+
+
+def with_peers(before: str, after: str, **changes) -> dict[str, HostPlan]:
+    """Return plans that replace the list of peers and reload the mesh. `changes` apply to the plan of m2."""
+    actual, desired = (Manifest(files=(text_file(MESH_PEERS_FILE, text),)) for text in (before, after))
+    reload = (UnitChange(UnitAction.RELOAD, MESH_UNIT, ""),)
+    found = {h.name: replace(diff_host(h.name, desired, facts_for(actual)), units=reload) for h in CLUSTER.hosts}
+    return found | {"m2": replace(found["m2"], **changes)}
+
+
+def test_hosts_forget_a_removed_peer_at_once():
+    waves = plan_waves(CLUSTER, with_peers("a\nb\n", "a\n"), MANAGERS, None)
+    assert waves == [Wave("hosts", ("m1", "m2", "m3", "w1", "w2", "lb1", "lb2"))]
+
+
+def test_changed_peer_reaches_one_host_at_a_time():
+    assert len(plan_waves(CLUSTER, with_peers("a key1\nb\n", "a key2\n"), MANAGERS, None)) == len(CLUSTER.hosts)
+
+
+def test_host_with_other_changes_keeps_its_own_wave_and_its_place():
+    restart = (UnitChange(UnitAction.RESTART, "consul.service", ""),)
+    waves = plan_waves(CLUSTER, with_peers("a\nb\n", "a\n", units=restart), MANAGERS, None)
+    assert [" ".join(wave.hosts) for wave in waves] == ["m1", "m2", "m3 w1 w2 lb1 lb2"]
