@@ -11,7 +11,7 @@ import io
 import os
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
-from itertools import chain
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import IO
 
@@ -52,7 +52,9 @@ class ProjectPaths:
 
     def is_state(self, path: Path) -> bool:
         """Return whether a resolved path is a state directory or is inside one."""
-        return _STATE_NAME in self._unshared_parts(path) or any(map(path.is_relative_to, self.state_directories))
+        # This runs for each directory of a project, and `is_relative_to` would create a path for each of its parents.
+        is_inside = (path.parts[: len(state.parts)] == state.parts for state in self.state_directories)
+        return _STATE_NAME in self._unshared_parts(path) or any(is_inside)
 
     def resolve(self, name: str | Path) -> Path:
         """Return the path with all links resolved. It need not exist. Raises PathRefusedError.
@@ -103,7 +105,8 @@ class ProjectPaths:
 
     def _unshared_parts(self, path: Path) -> tuple[str, ...]:
         """Return the components of a resolved path that it does not share with `directory`."""
-        return path.relative_to(os.path.commonpath((path, self.directory))).parts
+        shared = takewhile(lambda pair: pair[0] == pair[1], zip(path.parts, self.directory.parts, strict=False))
+        return path.parts[len(list(shared)) :]
 
     @cached_property
     def _project(self) -> Path:

@@ -46,6 +46,7 @@ ASSETS = re.compile(
     re.I,
 )
 STARTUP_SECONDS = 300  # a file that appears among the assets after this time is an upload
+OVERLAY_ROOT = re.compile(r"(?:\S+ ){3}/ / .* - overlay \S+ \S*,upperdir=(/[^,\s]+)")  # a line of mountinfo
 ADDED = 1  # Docker's kind of change for a path that the image does not have
 
 
@@ -141,12 +142,35 @@ def outside(paths: Iterable[str], skipped: Iterable[str], target: str = "") -> l
     return [path for path in paths if not (target + path).startswith(prefixes)]
 
 
+def has_written_nothing(process: str, since: float) -> bool:
+    """Return whether the process's root is an overlay whose writable layer certainly has no database and no upload.
+
+    Docker's list of changes takes seconds for a large image, because it compares every file.
+    """
+
+    def fail(error: OSError) -> None:
+        raise error
+
+    try:
+        with open(f"{process}/mountinfo", errors="surrogateescape") as mounts:
+            layers = [match[1] for line in mounts if (match := OVERLAY_ROOT.match(line))]
+        if len(layers) != 1:
+            return False
+        found = os.walk(layers[0], onerror=fail)
+        paths = [f"{directory[len(layers[0]) :]}/{name}" for directory, _, names in found for name in names]
+    except OSError:
+        return False
+    has_upload = any(UPLOAD.search(path) and not DISPOSABLE.search(path) for path in paths)
+    return not (has_upload or any(find_databases(f"{process}/root", paths, since)))
+
+
 def inspect(container: Any, skipped: list[str]) -> dict[str, list[str]]:
     """Return the databases and some uploads of a running container. Files from the image are older than the container."""
     url, since = f"/containers/{container['Id']}", container["Created"]
     if not (details := query(f"{url}/json")):
         return {"databases": [], "uploads": []}
-    root, changes = f"/proc/{details['State']['Pid']}/root", query(f"{url}/changes") or ()
+    process = f"/proc/{details['State']['Pid']}"
+    root, changes = f"{process}/root", () if has_written_nothing(process, since) else query(f"{url}/changes") or ()
     databases = set(find_databases(root, outside((change["Path"] for change in changes), skipped), since))
     added = outside((change["Path"] for change in changes if change["Kind"] == ADDED), skipped)
     changed = {change["Path"] for change in changes}

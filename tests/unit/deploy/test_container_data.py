@@ -136,3 +136,21 @@ def test_failed_host_is_a_risk_only_for_its_unmanaged_containers() -> None:
     specs = (*DATABASE, sized("web", 10, labels={"host": "s1"}), sized("api", 10, labels={"host": "s2"}))
     workload = running(*(replace(spec, image="x") for spec in specs))
     assert [risk.id for risk in fetch_instance_risks(MagicMock(), workload, hosts=["s1", "big"])] == ["unscanned:web"]
+
+
+@pytest.mark.parametrize(
+    ("name", "file_system", "is_skipped"),
+    [
+        ("app/server.log", "overlay", True),
+        ("tmp/scratch.db", "overlay", True),
+        ("app/site.db", "overlay", False),
+        ("app/uploads/a.png", "overlay", False),
+        ("app/server.log", "btrfs", False),
+    ],
+)
+def test_dockers_changes_are_skipped_only_if_the_writable_layer_has_no_data(tmp_path, name, file_system, is_skipped):
+    (file := tmp_path / "root" / name).parent.mkdir(parents=True)
+    create_database(file) if name.endswith(".db") else file.write_text("text")
+    options = f"rw,lowerdir=l/A:l/B,upperdir={tmp_path}/root,workdir=/work"
+    (tmp_path / "mountinfo").write_text(f"7 6 0:5 / / rw,relatime master:1 - {file_system} overlay {options}\n")
+    assert load_program()["has_written_nothing"](str(tmp_path), 0) is is_skipped
