@@ -134,14 +134,14 @@ class HttpClient:
     Args:
         tunnel: Opens a channel to the API.
         is_lost: Returns whether the SSH connection was lost, so that the next channel would use a new one.
-        check: Receives each request's target and headers, and raises if it must not be sent.
+        check: Receives each request's method, target and headers, and raises if it must not be sent.
     """
 
     def __init__(
         self,
         tunnel: Callable[[], Channel],
         is_lost: Callable[[], bool] = lambda: False,
-        check: Callable[[str, Mapping[str, str]], None] = lambda _target, _headers: None,
+        check: Callable[[str, str, Mapping[str, str]], None] = lambda *_: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._tunnel, self._is_lost = tunnel, is_lost
@@ -157,7 +157,7 @@ class HttpClient:
         Raises:
             OSError, http.client.HTTPException: No complete response arrived.
         """
-        self._check(target, headers)
+        self._check(method, target, headers)
         try:
             return self._request(method, target, body, headers)
         except (OSError, http.client.HTTPException) as error:

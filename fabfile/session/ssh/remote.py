@@ -55,7 +55,10 @@ _is_guarded = ContextVar("is_guarded", default=True)
 
 @contextmanager
 def guarded_by(check: Callable[[], None]) -> Iterator[None]:
-    """Call `check` before every command and Consul request, on any host and in any thread. It raises to prevent them."""
+    """Call `check` before every command, and every Consul request that can write, on any host and in any thread.
+
+    It raises to prevent them.
+    """
     _guards.append(check)
     try:
         yield
@@ -135,8 +138,9 @@ class Remote:
         self.tokens = HostTokens(self.host, secrets)
         self.token = self.tokens.select()
 
-    def _check_request(self, target: str, headers: Mapping[str, str]) -> None:
-        _check_guards()
+    def _check_request(self, method: str, target: str, headers: Mapping[str, str]) -> None:
+        if method != "GET":
+            _check_guards()
         self.tokens.check_request(target, headers)
         self._check_format()
 

@@ -47,7 +47,7 @@ class VolumeContext:
     def locked(self, *names: str) -> Iterator[ApplicationLock]:
         """Hold the locks of the applications that own the volumes. Waits for running deploys of these applications.
 
-        A host cannot check a Consul session, so each command and request in the block first verifies that the locks
+        A host cannot check a Consul session, so each command and write in the block first verifies that the locks
         are still held.
 
         Raises:

@@ -12,7 +12,7 @@ from .model import describe_volume_users
 from .transfer import run_volume_script
 
 STOP_GRACE_PERIOD = 60.0  # seconds to wait in addition to the services' stop timeout
-_POLL_INTERVAL = 0.2  # seconds; short, because the wait adds to the services' downtime
+_POLL_INTERVAL = 0.1  # seconds; short, because the wait adds to the services' downtime
 
 
 @dataclass(frozen=True, slots=True)
