@@ -57,7 +57,9 @@ units() {
   IFS=$oldifs
   set +f
   [ $# -gt 0 ] || return 0
-  TZ=UTC systemctl show --property=Id,ActiveState,StateChangeTimestamp -- "$@" 2>/dev/null || :
+  # One call also serves `drop_ins`, because systemd sends all properties of a unit whichever are requested.
+  properties=$(TZ=UTC systemctl show --property=Id,ActiveState,StateChangeTimestamp,DropInPaths -- "$@" 2>/dev/null) || :
+  say "$properties"
   say
 }
 
@@ -112,7 +114,7 @@ gossip() {
 # Print `mute ADDRESS` for each of this host's name servers that does not respond.
 name_servers() {
   command -v python3 >/dev/null 2>&1 || return 0
-  timeout 20 python3 -I - "$root/etc/resolv.conf" <<'END_OF_PROGRAM' || :
+  timeout 20 python3 -I -S - "$root/etc/resolv.conf" <<'END_OF_PROGRAM' || :
 @check_name_servers.py@
 END_OF_PROGRAM
 }
@@ -120,8 +122,9 @@ END_OF_PROGRAM
 # Print `override UNIT PATH` for each drop-in of the given units. A plain `service.d` directory applies to every unit and
 # belongs to the distribution.
 drop_ins() {
-  say "$1" | tr , '\n' | xargs -r systemctl show --property=Id,DropInPaths -- 2>/dev/null | awk -v RS= '{
+  say "${properties-}" | awk -v RS= -v given=",$1," '{
     for (i = 1; i <= NF; i++) if (sub(/^Id=/, "", $i)) unit = $i
+    if (!index(given, "," unit ",")) next
     sub(/DropInPaths=/, "")
     for (i = 1; i <= NF; i++) if ($i ~ /\.(service|timer)\.d\//) print "override", unit, $i
   }'

@@ -1,39 +1,51 @@
-"""Check concurrently whether TCP ports are reachable from this host."""
+"""Check concurrently whether TCP ports are reachable from this host. Importing asyncio would take longer than that."""
 
 from __future__ import annotations
 
-import asyncio
+import errno
 import os
+import select
+import socket
+import time
+from contextlib import ExitStack
 
 TIMEOUT = 2.0  # seconds for one connection
 MAX_CONNECTIONS = 200  # the usual limit is 1024 open files per process
 RETRY_DELAY = 0.5  # seconds; long enough for an instance that is being replaced to return
 
 
-async def check_port(semaphore: asyncio.Semaphore, address: str, port: int) -> str:
-    async with semaphore:
-        try:
-            _, writer = await asyncio.wait_for(asyncio.open_connection(address, port), TIMEOUT)
-        except asyncio.TimeoutError:  # not an alias of TimeoutError before Python 3.11
-            return f"timed out after {TIMEOUT:.0f} s"
-        except OSError as error:
-            return os.strerror(error.errno) if error.errno else str(error)
-        writer.close()
-        return ""
-
-
-async def check_all(targets: list[tuple[str, int]]) -> list[str]:
-    """Return the connection error for each target, or "" if it is reachable. Failed connections are retried once."""
-    semaphore = asyncio.Semaphore(MAX_CONNECTIONS)
-    errors = await asyncio.gather(*(check_port(semaphore, *target) for target in targets))
-    failed = [index for index, error in enumerate(errors) if error]
-    if failed:
-        await asyncio.sleep(RETRY_DELAY)
-        retried = await asyncio.gather(*(check_port(semaphore, *targets[index]) for index in failed))
-        for position, index in enumerate(failed):
-            errors[index] = retried[position]
+def connect_all(targets: list[tuple[str, int]]) -> list[str]:
+    """Connect to all targets at once, and return the error for each one, or "" if it is reachable."""
+    errors = [f"timed out after {TIMEOUT:.0f} s"] * len(targets)
+    poller, pending, deadline = select.poll(), {}, time.monotonic() + TIMEOUT
+    with ExitStack() as stack:
+        for index, (address, port) in enumerate(targets):
+            connection = stack.enter_context(socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET))
+            connection.setblocking(False)
+            if (code := connection.connect_ex((address, port))) in (0, errno.EINPROGRESS):
+                poller.register(connection, select.POLLOUT)
+                pending[connection.fileno()] = index, connection
+            else:
+                errors[index] = os.strerror(code)
+        while pending and (events := poller.poll(max(deadline - time.monotonic(), 0) * 1000)):
+            for descriptor, _ in events:
+                poller.unregister(descriptor)
+                index, connection = pending.pop(descriptor)
+                code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                errors[index] = os.strerror(code) if code else ""
     return errors
 
 
+def check(targets: list[tuple[str, int]]) -> list[str]:
+    batches = (targets[start : start + MAX_CONNECTIONS] for start in range(0, len(targets), MAX_CONNECTIONS))
+    return [error for batch in batches for error in connect_all(batch)]
+
+
 def main(targets: list[tuple[str, int]]) -> list[str]:
-    return asyncio.run(check_all(targets))
+    """Return the connection error for each target, or "" if it is reachable. Failed connections are retried once."""
+    errors = check(targets)
+    if failed := [index for index, error in enumerate(errors) if error]:
+        time.sleep(RETRY_DELAY)
+        for index, error in zip(failed, check([targets[index] for index in failed]), strict=True):
+            errors[index] = error
+    return errors

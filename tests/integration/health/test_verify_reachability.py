@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import socket
 from collections.abc import Iterator
@@ -56,12 +55,8 @@ def test_briefly_closed_port_is_retried(monkeypatch: pytest.MonkeyPatch) -> None
     """The instance may be in the middle of a replacement."""
     with socket.socket() as late:
         late.bind(("127.0.0.1", 0))
-
-        async def listen_during_pause(_seconds: float) -> None:
-            late.listen()
-
-        monkeypatch.setattr(asyncio, "sleep", listen_during_pause)
-        assert asyncio.run(check_ports.check_all([late.getsockname()])) == [""]
+        monkeypatch.setattr(check_ports.time, "sleep", lambda _: late.listen())
+        assert check_ports.main([late.getsockname()]) == [""]
 
 
 @pytest.mark.parametrize(("code", "out"), [(127, b""), (0, b"Welcome!\n[]"), (0, b'["", ""]')])
