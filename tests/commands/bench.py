@@ -243,29 +243,30 @@ def standby(
     help={
         **_HELP,
         "runs": "rounds at each size and distance (default: 2)",
-        "checkout": "measure the Nexus Ops in this directory, such as an earlier release (default: this one)",
+        "against": "instead, compare the slowest commands with the release that is checked out in this directory",
     }
 )
 def commands(
     c: Context,
     runs: int = 2,
-    checkout: str = "",
+    against: str = "",
     inventory_: str = "",
     report: str = "",
     yes: bool = False,
     debug: bool = False,
 ) -> None:
     """Time the usual commands beside the same jobs by hand, on a small and a large cluster. Wipes the lab's hosts."""
-    from tests.bench.commands import benchmark
-    from tests.bench.commands.cases import CASES
-    from tests.bench.harness.tools import ROOT
+    from tests.bench.commands import benchmark, comparison
     from tests.bench.lab.cluster import require_spare
 
     require_linux(_ALTERNATIVE)
     cluster, count = _load_lab(inventory_, runs)
     require_spare(cluster)
     confirm("Wipe all hosts of the lab, including the spare node?", yes)
-    _publish({"bench.commands": benchmark.measure(cluster, Path(checkout or ROOT), CASES, count, print_message)}, report)
+    if against:
+        _publish({"bench.commands --against": comparison.measure(cluster, Path(against), count, print_message)}, report)
+    else:
+        _publish({"bench.commands": benchmark.measure(cluster, count, print_message)}, report)
 
 
 def _load_lab(inventory_: str, runs: int) -> tuple[Cluster, int]:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from statistics import median
 
 from fabfile.config.model.cluster import Cluster
 from tests.bench.commands import cluster as setup
 from tests.bench.commands.cases import CASES, Case
-from tests.bench.harness import machine
+from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress, run
 from tests.bench.harness.report import format_number, goal_line, table
 
@@ -31,17 +30,17 @@ _NOTES = f"""\
 Seconds = Mapping[tuple[str, str], Sequence[tuple[float, float]]]  # (row, column) -> (Nexus Ops, by hand) in each round
 
 
-def measure(lab: Cluster, checkout: Path, cases: Sequence[Case], runs: int, progress: Progress) -> list[str]:
+def measure(lab: Cluster, runs: int, progress: Progress) -> list[str]:
     """Return the parts of the Markdown section. Wipes the lab's hosts before and after. Raises NexusError."""
     seconds: dict[tuple[str, str], list[tuple[float, float]]] = defaultdict(list)
-    with setup.demo_cluster(lab, setup.install(checkout)) as cluster:
+    with setup.demo_cluster(lab, setup.install(tools.ROOT)) as cluster:
         for size in SIZES:
             if size == "large":
                 cluster.uplink.round_trip = 0
                 cluster.grow()
             for distance in [*DELAYS] * runs:
                 cluster.uplink.round_trip = DELAYS[distance]
-                for name, pair in run_round(cluster, cases, progress).items():
+                for name, pair in run_round(cluster, CASES, progress).items():
                     seconds[name, f"{size}, {distance}"].append(pair)
     return [f"{machine.size()}. Rounds: {runs}.", render(seconds), _NOTES]
 

@@ -89,13 +89,13 @@ class BenchCluster:
         run_on_node("m2", key + _MULTIPLY_BACKUPS.format(total=BACKUPS))
 
 
-def install(checkout: Path) -> Path:
-    """Install the checkout as a user would, and return its `nexus`."""
-    subprocess.run([sys.executable, "-m", "venv", "--clear", WORK.with_name("installed")], check=True)
+def install(checkout: Path, name: str = "installed") -> Path:
+    """Install the checkout as a user would, in an environment of this name, and return its `nexus`."""
+    subprocess.run([sys.executable, "-m", "venv", "--clear", WORK.with_name(name)], check=True)
     with TemporaryDirectory() as directory:  # pip leaves its build in the directory that it installs
         copy = shutil.copytree(checkout, f"{directory}/copy", ignore=shutil.ignore_patterns(".*", "build", "__pycache__"))
-        subprocess.run([WORK.with_name("installed") / "bin/pip", "install", "--quiet", copy], check=True)
-    return WORK.with_name("installed") / "bin/nexus"
+        subprocess.run([WORK.with_name(name) / "bin/pip", "install", "--quiet", copy], check=True)
+    return WORK.with_name(name) / "bin/nexus"
 
 
 def write_application(name: str, services: int, volumes: int) -> None:
