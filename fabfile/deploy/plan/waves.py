@@ -111,7 +111,7 @@ def _join_harmless(waves: Iterable[Wave], plans: Mapping[str, HostPlan]) -> Iter
 
 
 def _is_harmless(plan: HostPlan) -> bool:
-    """Return whether the plan only updates the lists of hosts, and leaves the link to each remaining peer as it is."""
+    """Return whether the plan changes only `_HOST_LISTS`, or removes peers without changing the link to any other."""
 
     def is_list_update(change: FileChange) -> bool:
         if change.path != MESH_PEERS_FILE:

@@ -7,6 +7,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
+from concurrent.futures import wait
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -87,6 +88,8 @@ def collect_diagnostics(session: Session, files: OperatorFiles, *, in_turn: bool
     links, link_errors = _test_links(session, facts, secrets.mesh if secrets else {})
     # These start only now, because their load would distort the times of the clocks and the links.
     probes = start_probes(session, health, in_turn=in_turn)
+    if in_turn:  # the reads below need sessions too
+        wait(probes)
     members = _read_members(session, health)
     published = read_published_services(session.via_running(facts).stale_store)
     specs, domains = _specs_and_domains(health, published, files.services)

@@ -11,6 +11,7 @@ import sys
 import zipimport
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
+from types import CodeType
 from zlib import crc32
 
 INSTALLED = "/usr/local/lib/nexus/"
@@ -23,6 +24,14 @@ class _Loader(SourceFileLoader):
     def __init__(self, name: str, path: str, source: bytes, cache: str) -> None:
         super().__init__(name, path)
         self._source, self._bytecode = source, f"{cache}/{name}.{sys.implementation.cache_tag}.pyc"
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        try:
+            return super().get_code(fullname)
+        except (EOFError, ValueError, TypeError):  # older versions of Python store a truncated file if /run is full
+            with suppress(OSError):
+                os.unlink(self._bytecode)
+            return self.source_to_code(self._source, self.path)
 
     def path_stats(self, _path: str) -> dict[str, int]:
         return {"mtime": crc32(self._source), "size": len(self._source)}  # so that an upgrade or a rollback replaces it

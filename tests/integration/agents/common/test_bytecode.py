@@ -47,3 +47,10 @@ def test_cache_that_others_could_change_is_not_used(tmp_path: Path, obstacle: st
         moved = cache.rename(tmp_path / "moved")
         cache.symlink_to(moved) if obstacle == "link" else cache.touch()
     assert run(tmp_path, 1) == "1 True"
+
+
+def test_truncated_bytecode_is_replaced(tmp_path):
+    run(tmp_path, 1)
+    [file] = (tmp_path / "cache").glob("*.module.*")
+    file.write_bytes(file.read_bytes()[:30])
+    assert [run(tmp_path, 1) for _ in range(3)] == ["1 True", "1 True", "1 False"]
