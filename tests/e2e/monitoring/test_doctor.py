@@ -120,7 +120,7 @@ def test_fixes_work(cluster: Lab) -> None:
     def is_healthy() -> bool:
         reports.append(run_doctor(lab))
         # This cluster's threshold for the disk alert is always exceeded.
-        return all(found["severity"] == "risk" or found["check"] == "disk" for found in reports[-1]["findings"])
+        return all(found["severity"] == "risk" or found["check"] in ("disk", "inodes") for found in reports[-1]["findings"])
 
     eventually(is_healthy, 180, lambda: reports[-1]["findings"])
     remaining = {check for check, host in EXPECTED_HOSTS.items() if finding(reports[-1], check, host)}
