@@ -32,8 +32,11 @@ _SECRET_NAME = re.compile(
 _TEMPLATE_SUFFIXES = (".example", ".sample", ".template", ".dist")
 _EXAMPLE_NAME = re.compile(r"(?:^|[/._-])(?:(?:example|sample|template)\.env|env[_-](?:example|sample|template))$")
 _DOCUMENT_SUFFIXES = (".md", ".mdx", ".rst", ".adoc")
-# Publishable keys start with `pk_` at Stripe, and with `pk.` at Mapbox.
-_ASSIGNMENT = re.compile(rb"(?m)^(?:export )?[A-Z0-9_]{0,60}(?:PASSWORD|SECRET|TOKEN|_KEY)=[\"']?(?!pk[_.])[^\s$\"']{6}")
+# Publishable keys start with `pk_` at Stripe, and with `pk.` at Mapbox. Code may look up a variable by its name.
+_ASSIGNMENT = re.compile(
+    rb"(?m)^(?:export )?[A-Z0-9_]{0,60}(?:PASSWORD|SECRET|TOKEN|_KEY)="
+    rb"(?![\w.]{1,40}[(\[][\"'][A-Z0-9_]{1,80}[\"'][)\]]|process\.env\.)[\"']?(?!pk[_.])[^\s$\"']{6}"
+)
 _ARCHIVE_SIGNATURES = (b"PK\x03\x04", b"BZh", b"\xfd7zXZ\x00")
 _PACKAGE_SUFFIXES = (".jar", ".whl")  # dependencies in the zip format; a project can have hundreds
 _COMPRESSED_SUFFIX = re.compile(r"\.(?:gz|bz2|xz|zst|br)$")
