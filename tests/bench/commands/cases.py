@@ -70,7 +70,7 @@ CASES = (
     Case("service.deploy --yes", f"systemctl daemon-reload; {_RESTART}", project="small"),
     Case("app.remove small --volumes --accept-risk remove:small_s0 --yes", f"{_STOP}; systemctl daemon-reload; {_START}"),
     Case("snapshot.save ../snapshot", "tar -cz /etc/nexus | sha256sum"),
-    Case("host.drain w2 --yes", _RESTART),
+    Case("host.drain w2 --yes --allow-downtime", _RESTART),  # on the large cluster, it has volumes
     Case("host.undrain w2", "true"),
     Case("add-worker SPARE --yes", f"cp /usr/local/bin/consul .; systemctl daemon-reload; {_RESTART}"),
     Case("host.remove w3 --yes", f"rm -f consul; systemctl daemon-reload; {_RESTART}"),
