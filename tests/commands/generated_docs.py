@@ -16,7 +16,7 @@ from tests.commands.reference import commands, drills, environment, keys, monito
 _DOCS = RESOURCES_DIR / "docs"
 # The generated sections of hand-written pages: (page, marker, renderer).
 _SECTIONS = (
-    ("concepts/guarantees.md", "invariants", render_invariants),
+    ("reference/failover.md", "invariants", render_invariants),
     ("development/simulation.md", "guarantees", render_guarantees),
 )
 
