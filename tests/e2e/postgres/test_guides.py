@@ -1,4 +1,4 @@
-"""Follow docs/guides/postgres.md and operate-postgres.md, mostly with single servers beside the replicated database."""
+"""Follow docs/guides/postgres.md and docs/reference/postgres.md, mostly with single servers beside the replicated one."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def change_password(lab: Lab, name: str, role: str, secret: str) -> None:
 
 
 def guide_sql(start: str) -> str:
-    return re.findall(rf"```sql\n *({start}.*?)```", (ROOT / "docs/guides/operate-postgres.md").read_text(), re.DOTALL)[0]
+    return re.findall(rf"```sql\n *({start}.*?)```", (ROOT / "docs/guides/postgres.md").read_text(), re.DOTALL)[0]
 
 
 def psql(lab: Lab, sql: str, *arguments: str) -> str:
