@@ -18,7 +18,7 @@ from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.lab import Lab, eventually, service_host, service_hosts
 from tests.e2e.support.security_checks import assert_no_secrets_on_disk
 
-_GUIDE = Path(__file__).parents[3] / "docs/guides/restore-volume.md"
+_GUIDE = Path(__file__).parents[3] / "docs/guides/recovery.md"
 _IDLE = {"command": ["sleep", "infinity"], "replicas": 1, "memory": "32M"}
 # It crashes unless it can write to an existing, private file.
 _WRITER = "set -e; umask 077; cd /srv/data; mkdir -p db; echo $NEXUS_APP >>db/rows; exec sleep infinity"

@@ -67,7 +67,7 @@ def test_guide_recovers_with_only_restic_and_postgres(single: Single, tmp_path: 
     base = json.loads(single.restic("snapshots --json --tag kind=base"))[-1]
     for path in (BINARY, f"/srv/backups/wal-{single.volume}"):
         lab_docker().run("cp", f"{container_name(single.repository_host)}:{path}", str(tmp_path))
-    section = (ROOT / "docs/guides/point-in-time.md").read_text().partition("## Recover without Nexus Ops")[2]
+    section = (ROOT / "docs/reference/restores.md").read_text().partition("## Recover PostgreSQL without Nexus Ops")[2]
     (tmp_path / "guide.sh").write_text(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[-1])
     subprocess.run(["chmod", "-R", "a+rX", tmp_path], check=True)
     variables = report(single.database, "volume.key", single.volume) | {

@@ -149,7 +149,8 @@ def test_guide_opens_a_repository_with_only_the_exported_secrets(tmp_path: Path)
     (new / "passphrase").write_text("passphrase")
     shutil.rmtree(lost)
 
-    section = (ROOT / "docs/guides/restore-volume.md").read_text().partition("## Open it with restic")[2]
+    page = (ROOT / "docs/reference/restores.md").read_text()
+    section = page.partition("## Open a backup with restic")[2].partition("\n## ")[0]
     inventory, *steps = re.findall(r"```\w+\n(.*?)```", section, re.S)
     (new / "hosts.yml").write_text(inventory)
     script = f'nexus() {{ {shlex.join([sys.executable, str(ROOT / "fabfile/__main__.py")])} "$@"; }}\n'

@@ -1,4 +1,4 @@
-"""Run the SQLite commands of docs/guides/back-up-volumes.md."""
+"""Run the SQLite commands of docs/reference/backups.md."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-GUIDE = Path(__file__).parents[4] / "docs/guides/back-up-volumes.md"
+GUIDE = Path(__file__).parents[4] / "docs/reference/backups.md"
 pytestmark = pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs the sqlite3 program")
 
 
