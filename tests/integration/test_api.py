@@ -97,5 +97,5 @@ def test_import_does_not_patch_invoke_or_fabric(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stderr
 
 
-def test_guide_shows_the_example() -> None:
-    assert EXAMPLE.read_text().partition("\n\n")[2] in (RESOURCES_DIR / "docs/guides/custom-tasks.md").read_text()
+def test_reference_shows_the_example() -> None:
+    assert EXAMPLE.read_text().partition("\n\n")[2] in (RESOURCES_DIR / "docs/reference/api.md").read_text()

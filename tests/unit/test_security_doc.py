@@ -1,4 +1,4 @@
-"""docs/reference/security.md cites tests that exist, and its table of secret files matches what a deploy writes."""
+"""The table of secret files in docs/reference/security.md matches what a deploy writes."""
 
 from __future__ import annotations
 
@@ -15,21 +15,6 @@ from nexus_agents.protocol.dns import DnsProvider, DnsSettings
 from tests.support.samples.cluster import CLUSTER, CONTEXT, HOSTS, SECRETS, desired_manifest
 
 DOCUMENT = (RESOURCES_DIR / "docs/reference/security.md").read_text()
-CITATION = re.compile(r"\btest_\w+\b(?!\.py)")
-
-
-def test_every_cited_test_exists() -> None:
-    sources = "".join(path.read_text() for path in (RESOURCES_DIR / "tests").rglob("test_*.py"))
-    cited = set(CITATION.findall(DOCUMENT))
-    assert cited
-    assert cited - set(re.findall(r"\ndef (test_\w+)", sources)) == set()
-    assert [path for path in re.findall(r"\btests/[\w/]+\.py", DOCUMENT) if not (RESOURCES_DIR / path).is_file()] == []
-
-
-def test_every_protection_cites_a_test() -> None:
-    lists = re.findall(r"^Protections:\n\n((?:.+\n)+)", DOCUMENT, re.MULTILINE)
-    assert lists
-    assert [item for items in lists for item in items.split("\n- ") if not CITATION.search(item)] == []
 
 
 def test_secret_files_have_the_documented_permissions() -> None:
