@@ -1,6 +1,6 @@
 """The public Python API: the hosts of hosts.yml as Fabric objects, for your own tasks.
 
-Import it as `nexus_ops.api`. All other modules are internal. See docs/guides/custom-tasks.md.
+Import it as `nexus_ops.api`. All other modules are internal. See docs/reference/api.md#write-your-own-tasks.
 """
 
 from __future__ import annotations

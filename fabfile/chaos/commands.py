@@ -251,7 +251,7 @@ def restore_volume(
         print(f"{record.verdict}  {record.message}")
     views.write_junit(junit, records)
     if code := views.drill_exit_code(records):
-        print_message("hint: see docs/guides/test-restores.md")
+        print_message("hint: see docs/guides/backups.md#test-that-backups-restore")
         raise Exit(code=code)
 
 

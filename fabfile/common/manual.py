@@ -17,7 +17,7 @@ _CITATION = re.compile(r"(?:nexus help )?(?<![\w./-])docs/([\w/-]+)\.md(?:#[\w-]
 
 def find_page(name: str) -> Path | None:
     """Return the page for `runbook/host-down` or `docs/runbook/host-down.md`, or the index for `runbook`, if it exists."""
-    name = name.removeprefix("docs/").removesuffix(".md").removesuffix("/")
+    name = name.partition("#")[0].removeprefix("docs/").removesuffix(".md").removesuffix("/")
     pages = {str(path.relative_to(_DOCS_DIR)): path for path in _DOCS_DIR.rglob("*.md")}
     return pages.get(f"{name}.md") or pages.get(f"{name}/index.md")
 

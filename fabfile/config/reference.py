@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields
@@ -80,7 +81,8 @@ def _nested_rows(keys: Iterable[Key], prefix: str) -> Iterator[ReferenceRow]:
 
 def plain_text(markdown: str) -> str:
     """Remove the markup from a key's description. A link becomes its text and the path of its page."""
-    return re.sub(r"\[([^][]+)\]\(\.\./([^)]+)\)", r"\1 (docs/\2)", markdown).replace("`", "")
+    link = re.compile(r"\[([^][]+)\]\(([\w./-]+\.md[^)]*)\)")
+    return link.sub(lambda m: f"{m[1]} ({posixpath.normpath(f'docs/reference/{m[2]}')})", markdown).replace("`", "")
 
 
 def services_json_schema() -> dict[str, Any]:

@@ -156,7 +156,7 @@ def _no_volume_risk(service: str, places: Mapping[str, ContainerData]) -> DataRi
     hint = f"copy the data from {join_truncated(places, _MAX_NAMES)} into a new volume, and then accept"
     if not databases:
         hint += "; for disposable files, use `tmpfs`"
-    return DataRisk(RiskKind.NO_VOLUME, (service,), message, f"{hint}: docs/guides/data-risks.md")
+    return DataRisk(RiskKind.NO_VOLUME, (service,), message, f"{hint}: docs/reference/data-risks.md")
 
 
 def _find_data(remote: Remote, containers: Mapping[str, list[str]]) -> dict[str, ContainerData]:

@@ -1,6 +1,6 @@
 """The guarantees that a cluster gives about its primaries and services.
 
-The simulation, the drills, `inv verify --history` and docs/concepts/guarantees.md all use this table.
+The simulation, the drills, `inv verify --history` and docs/how-it-works.md#what-is-guaranteed all use this table.
 """
 
 from __future__ import annotations

@@ -307,7 +307,7 @@ def _missing_backup_notes(consul: ConsulStatus) -> Iterator[str]:
     exempt = {service.name for service in health.services if service.has_disposable_volume}
     for name, database in find_databases(health.workload.specs.values()).items():
         if not any(spec.name in exempt or scheduled.keys() & spec.pinned_volumes for spec in database.specs):
-            advice = "deploy its project again" if consul.backups else "add a repository: docs/guides/back-up-volumes.md"
+            advice = "deploy its project again" if consul.backups else "add a repository: docs/guides/backups.md"
             yield sanitize_line(f"database {name} has no scheduled backup; {advice}")
 
 

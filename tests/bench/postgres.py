@@ -394,7 +394,7 @@ def _recover_by_hand(lab: Lab, node: str, volume: str, target: str) -> float:
     base = json.loads(run("restic --no-lock snapshots --json --tag kind=base"))[-1]
     variables |= {"BASE": base["id"], "CHAIN": dict(tag.partition("=")[::2] for tag in base["tags"])["chain"]}
     started = time.monotonic()
-    run(code_blocks(DOCS_DIR / "guides/point-in-time.md")[-1].text)
+    run(code_blocks(DOCS_DIR / "reference/restores.md")[-1].text)
     elapsed = time.monotonic() - started
     lab.run(node, f"rm -r {directory}")
     return elapsed

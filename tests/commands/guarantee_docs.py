@@ -1,4 +1,4 @@
-"""Render the invariants for docs/concepts/guarantees.md, and their tests for docs/development/simulation.md."""
+"""Render the invariants for docs/how-it-works.md#what-is-guaranteed, and their tests for docs/development/simulation.md."""
 
 from __future__ import annotations
 

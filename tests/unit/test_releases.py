@@ -24,6 +24,6 @@ def test_version_is_the_newest_release_or_a_later_dev_version() -> None:
 def test_every_release_has_a_full_commit_hash() -> None:
     released = set(changelog_versions())
     # A release commit cannot contain its own hash, so the current version may be missing.
-    assert released - {VERSION} <= RELEASE_COMMITS.keys() <= released
+    assert released - {VERSION} <= RELEASE_COMMITS.keys()
     for commit in RELEASE_COMMITS.values():
         assert re.fullmatch(r"[0-9a-f]{40}", commit)

@@ -77,7 +77,7 @@ def refuse_container_data_loss(session: Session, plan: DrillPlan, workload: Work
         return
     service = plan.target.service if plan.fault.targets_instance else None
     if risks := fetch_instance_risks(session, workload, service=service or "", hosts=plan.target.hosts):
-        hint = "see docs/guides/data-risks.md, or use --force 'REASON' to run it anyway; nothing was injected"
+        hint = "see docs/reference/data-risks.md, or use --force 'REASON' to run it anyway; nothing was injected"
         raise RefusedError(Refusal.DATA_AT_RISK, "\n".join(risk.message for risk in risks), hint)
 
 

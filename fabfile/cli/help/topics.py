@@ -265,11 +265,13 @@ _CHAOS = (
     Entry("chaos.unhold", "Allow drills again", [""]),
 )
 
-_DEVELOPMENT = (
+_LAB = (
     Entry("demo", "Deploy the example cluster to a local lab", [""]),
     Entry("lab.up", "Start or repair the lab", ["", "--debian 13"], values={"debian": "RELEASE", "spare-debian": "RELEASE"}),
     Entry("lab.status", "Show the lab's nodes", [""]),
     Entry("lab.down", "Remove the lab and its data", [""]),
+)
+_DEVELOPMENT = (
     Entry(
         "test",
         "Run the linters and tests",
@@ -296,6 +298,7 @@ _DEVELOPMENT = (
 )
 
 CHAOS_TOPIC = Topic("chaos", "Failure drills", _CHAOS)
+DEVELOPMENT_TOPIC = Topic("development", "Development", _DEVELOPMENT)  # only in a checkout
 TOPICS = (
     Topic("setup", "Setup", _SETUP),
     Topic("deploy", "Deployment", _DEPLOY),
@@ -307,5 +310,6 @@ TOPICS = (
     Topic("secrets", "Secrets and deploy keys", _SECRETS),
     Topic("cluster", "Cluster", _CLUSTER),
     CHAOS_TOPIC,
-    Topic("development", "Lab and development", _DEVELOPMENT),
+    Topic("lab", "Lab", _LAB),
+    DEVELOPMENT_TOPIC,
 )

@@ -110,7 +110,7 @@ _DESTINATION_KEYS = (
 BACKUPS_KEY = Key(
     "backups",
     {entry_name_validator(validators.validate_identifier): schema_for_keys(_DESTINATION_KEYS)},
-    "the repositories for [backups of volumes](../guides/back-up-volumes.md) and for Consul's snapshots, by name",
+    "the repositories for [backups of volumes](../guides/backups.md) and for Consul's snapshots, by name",
     "no scheduled backups",
     keys=(
         Key(

@@ -130,7 +130,8 @@ _DNS_KEYS = (
 DNS_KEY = Key(
     "dns",
     schema_for_keys(_DNS_KEYS),
-    "enables [DNS failover](../guides/dns-failover.md); requires exactly one of the three providers",
+    "enables [DNS failover](../guides/high-availability.md#set-up-dns-failover); "
+    "requires exactly one of the three providers",
     "you manage the DNS records",
     keys=_DNS_KEYS,
 )

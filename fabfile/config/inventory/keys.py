@@ -290,7 +290,7 @@ INVENTORY_KEYS = (
     Key(
         "timing",
         _validate_timing,
-        "the [timing profile](../concepts/timing.md) for failure detection and elections",
+        "the [timing profile](failover.md#timing-profiles) for failure detection and elections",
         "chosen from the measured round trips",
     ),
     Key("firewall", validators.validate_boolean, "whether Nexus Ops manages the hosts' firewall", "`true`"),

@@ -39,13 +39,13 @@ class Cause(Enum):
     ONLY_HOST = "there is no other host", "add two hosts: docs/guides/high-availability.md"
     BALANCER = "no other load balancer is available", "give another host the role loadbalancer in hosts.yml"
     QUORUM = "nothing moves without a quorum of managers", "run three managers: docs/guides/high-availability.md"
-    VOLUME = "the volume {} is not replicated", "set standby: true on it: docs/guides/standby-volumes.md"
+    VOLUME = "the volume {} is not replicated", "set standby: true on it: docs/guides/volumes.md#give-a-volume-a-standby"
     NO_STANDBY = (
         "the standby of {} cannot take over",
         "it must be current and stable, and needs enough memory and three managers: inv status",
     )
     STANDBY = "the standby of {} must take over", ""
-    POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/operate-postgres.md"
+    POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/postgres.md"
     MEMBERS = "no majority of its members would be ready", "inv status"
     WORKER = "no other worker is eligible", "start, undrain or add a worker with matching labels"
     PAUSED = "placement is paused", "inv resume"

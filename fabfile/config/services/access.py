@@ -26,7 +26,7 @@ from ..model.service import Service, Services
 from ..yaml.schema import raise_if_errors
 from .private_names import is_private_address
 
-ACCESS_HINT = "see Restrict access in docs/guides/routes.md"
+ACCESS_HINT = "see Restrict access in docs/guides/domains.md"
 MAX_DERIVED_PATHS = 5000  # names times restricted paths; about as many routes exceed the size limit anyway
 _OPENING = {"allow_from": ANY_ADDRESS, "basic_auth": "basic_auth: false", "forward_auth": "forward_auth: false"}
 _CATCH_ALL = "*"

@@ -16,7 +16,7 @@ from .network_warnings import can_connect
 from .qualify import MAX_QUALIFIED_LENGTH
 
 POSTGRES_HINT = "see docs/guides/postgres.md"
-NEAR_HINT = "see docs/guides/three-clouds.md"
+NEAR_HINT = "see docs/guides/networks.md#run-across-clouds"
 
 # Crash recovery can take long, and a restart would only begin it again.
 _SERVER_CHECK = HealthCheck(kind=CheckKind.EXEC, command=(*SERVER, "check"), interval=5.0, timeout=5.0, start_period=3600.0)

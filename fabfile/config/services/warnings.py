@@ -69,9 +69,9 @@ def find_backup_warnings(
 
 def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str | None) -> Iterator[str]:
     if volume not in service.volume_backups and service.engine:
-        yield f"has no backup; add a repository to {cluster.source.name} for hourly dumps (docs/guides/back-up-volumes.md)"
+        yield f"has no backup; add a repository to {cluster.source.name} for hourly dumps (docs/guides/backups.md)"
     elif volume not in service.volume_backups:
-        yield "has no backup; see docs/guides/back-up-volumes.md, or set `backup: false` on the volume"
+        yield "has no backup; see docs/guides/backups.md, or set `backup: false` on the volume"
     if not (backup := service.volume_backups.get(volume)):
         return
     stores = {cluster.backups[name].host for name in backup.to or cluster.backups}

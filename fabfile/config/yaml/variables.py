@@ -55,7 +55,7 @@ class DotenvError(InputError):
     """A variable cannot be looked up in `.env`. Falling back to a default would deploy the wrong value."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__([f"{DOTENV_FILE}: {reason}"], "see docs/guides/configuration.md#use-variables-in-servicesyml")
+        super().__init__([f"{DOTENV_FILE}: {reason}"], "see docs/guides/services.md#use-variables-in-servicesyml")
 
 
 @validator(validators.validate_local_path.schema)

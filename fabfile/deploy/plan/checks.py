@@ -279,7 +279,7 @@ def check_rollback_consul_version(manager: str, previous: Manifest, running: Col
         raise RefusedError(
             Refusal.CONSUL_DOWNGRADE,
             f"{manager}: cannot downgrade Consul servers from {new}: {old} may be unable to read their data",
-            "to downgrade, restore an earlier snapshot: docs/guides/upgrade.md#downgrade-consul",
+            "to downgrade, restore an earlier snapshot: docs/reference/maintenance.md#downgrade-consul",
         )
 
 

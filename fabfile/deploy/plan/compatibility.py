@@ -54,7 +54,7 @@ def check_upgrade_path(running: Collection[str], desired: str, released: Collect
     if parse_version(desired) < parse_version(newest):
         hint = f"to complete an interrupted upgrade: inv upgrade consul {newest}"
         if newest == oldest:
-            hint = "to downgrade, restore an earlier snapshot: docs/guides/upgrade.md#downgrade-consul"
+            hint = "to downgrade, restore an earlier snapshot: docs/reference/maintenance.md#downgrade-consul"
         raise RefusedError(
             Refusal.CONSUL_DOWNGRADE,
             f"cannot downgrade Consul servers from {newest}: {desired} may be unable to read their data",

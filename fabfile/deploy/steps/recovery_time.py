@@ -30,7 +30,7 @@ from .release_commands import RepeatReleaseCommands, RetryFailures, releasing_se
 from .step import Run, Step
 
 UPLOAD_TIMEOUT = 30.0  # seconds; a destination that is down must not block a deploy
-_GUIDE = "docs/guides/point-in-time.md"
+_GUIDE = "docs/guides/recovery.md#restore-postgresql-to-any-second"
 
 
 class UploadWal(Step):

@@ -168,7 +168,7 @@ def _require_alerts(cluster: Cluster) -> Cluster:
         raise RefusedError(
             Refusal.NOT_CONFIGURED,
             f"{cluster.source.name} has no alerts",
-            "docs/guides/alerts.md",
+            "docs/guides/monitoring.md#set-up-alerts",
         )
     return cluster
 

@@ -312,7 +312,7 @@ class _Detector:
                 )
         is_dotenv_used = any(DOTENV_FILE in draft.env_files for draft in project.services)
         if repository.has(DOTENV_FILE) and not is_dotenv_used and any(DOTENV_FILE in n for n in app.ignore.values()):
-            app.comments.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
+            app.comments.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/services.md")
         app.is_static = all("static" in draft.keys for draft in project.services)
         if not app.domains:
             domain = render_value(self._domain)
@@ -331,7 +331,7 @@ class _Detector:
             if UPLOAD_PATH.search(path) or (path == DATA_DIRECTORY and DJANGO_SETTINGS in app.files)
         }
         if len(images) == 1 and any(repository.search(_UPLOAD_FIELD)) and not any(repository.search(_SERVES_UPLOADS)):
-            app.notes.append("no view for MEDIA_URL was found: docs/guides/uploads.md#serve-djangos-uploads")
+            app.notes.append("no view for MEDIA_URL was found: docs/reference/volumes.md#serve-djangos-uploads")
 
     def _steps_before_going_public(self, services: Sequence[ServiceDraft]) -> list[str]:
         """Return the steps that fix settings that are unsuitable for a public site, such as a debug mode."""

@@ -35,7 +35,9 @@ def cluster_points(cluster: Cluster, domains: Sequence[str]) -> Iterator[SingleP
         yield SinglePoint("URL", "it has the address of one host", "set a domain: docs/guides/domains.md")
     elif manual_domains(cluster, domains):
         cause = "clients that try only one address fail until a dead one is removed"
-        yield SinglePoint("DNS", cause, "set dns in hosts.yml to automate that: docs/guides/dns-failover.md")
+        yield SinglePoint(
+            "DNS", cause, "set dns in hosts.yml to automate that: docs/guides/high-availability.md#set-up-dns-failover"
+        )
 
 
 def service_points(services: Services, reasons: Mapping[str, str]) -> Iterator[SinglePoint]:
@@ -65,7 +67,7 @@ def _volume_remedy(service: Service) -> str:
     database = database_of_image(service.image or "")
     if database is POSTGRES:
         return "move it to the `postgres` key, and replicate it: docs/guides/postgres.md"
-    standby = "with three managers, give it a standby: docs/guides/standby-volumes.md"
+    standby = "with three managers, give it a standby: docs/guides/volumes.md#give-a-volume-a-standby"
     if database is REDIS:
         return f"if it is only a cache, remove its volumes{', backup and restore' if service.backup else ''}; or, {standby}"
     return standby

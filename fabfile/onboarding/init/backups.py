@@ -144,4 +144,4 @@ def schedule_backups(
         app.comments.append(note)
     if unprotected:
         advice = "see" if can_back_up and not is_local else "add a repository, such as a bucket:"
-        app.notes.append(f"volumes without a backup: {', '.join(unprotected)}; {advice} docs/guides/back-up-volumes.md")
+        app.notes.append(f"volumes without a backup: {', '.join(unprotected)}; {advice} docs/guides/backups.md")

@@ -118,7 +118,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             plain_volumes=() if is_new else {*workload.volume_hosts, *_list_stored_volumes(cluster, workers)} - with_standby,
         )
     if application.has_backups and len(cluster.hosts) == 1 and not cluster.has_bucket:
-        application.notes.append(f"{inventory.LOCAL_BACKUP_LIMIT}; add a bucket: docs/guides/back-up-volumes.md")
+        application.notes.append(f"{inventory.LOCAL_BACKUP_LIMIT}; add a bucket: docs/guides/backups.md")
     with suppress(InputError):  # the steps list the errors of an existing services.yml
         application.name = load_application(directory).name
     if is_new and members:

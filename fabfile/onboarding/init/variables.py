@@ -211,7 +211,7 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
             f"Set {', '.join(open_names)} under env in services.yml, unless optional: no value for production was found"
         )
     if optional:
-        app.comments.append(f"the application may also read {join_truncated(optional, 20)}: docs/guides/configuration.md")
+        app.comments.append(f"the application may also read {join_truncated(optional, 20)}: docs/guides/services.md")
 
 
 def ask_for_empty_examples(variables: Variables, names: Iterable[str], app: Application) -> list[str]:

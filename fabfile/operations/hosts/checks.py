@@ -162,7 +162,7 @@ def check_not_backup_destination(cluster: Cluster, host: Host) -> None:
                 Refusal.HOST_HAS_BACKUPS,
                 f"{host.name} stores the backups of {name}, in {destination.path}",
                 f"first change or delete backups.{name} in {cluster.source.name}; "
-                "to take the existing backups along, see docs/guides/back-up-volumes.md#move-the-backups-to-another-host",
+                "to take the existing backups along, see docs/reference/backups.md#move-backups-to-another-host",
             )
 
 
@@ -293,7 +293,7 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
         yield "volume", f"{volume} (replicas: all): this host's data {fate}, and is not copied to another host"
     for name, destination in cluster.backups.items():
         if destination.host == host.name:
-            yield "backups", f"{destination.path} {fate}, and {name} starts empty: see docs/guides/back-up-volumes.md"
+            yield "backups", f"{destination.path} {fate}, and {name} starts empty: see docs/guides/backups.md"
     if host.has_role("worker"):
         yield "data", "permanently deleted: the services' state directories, /var/lib/nexus-svc-*"
     if host.has_role("manager"):

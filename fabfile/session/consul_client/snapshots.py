@@ -113,7 +113,7 @@ def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
         raise RefusedError(
             Refusal.CLUSTER_FORMAT,
             f"{name} is from an older version of Nexus Ops, and cannot be restored",
-            "to continue without it: inv snapshot.restore none; see docs/guides/upgrade.md#rebuild-a-cluster",
+            "to continue without it: inv snapshot.restore none; see docs/reference/maintenance.md#rebuild-a-cluster",
         )
     ownership = snapshot.values.get(keys.OWNERSHIP)
     # If the record had been deleted, the managed tokens show where the snapshot is from. The encryption does not: any

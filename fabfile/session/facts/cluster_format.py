@@ -17,7 +17,7 @@ from .paths import IDENTITY_FILE
 # Increase it only together with a migration from the released formats. Identity files without a number have format 0.
 # Skip 3, which the managers' state has while it contains deploy keys.
 CLUSTER_FORMAT = 2
-_CARRY_OVER_HINT = "carry the data over: docs/guides/upgrade.md#rebuild-a-cluster"
+_CARRY_OVER_HINT = "carry the data over: docs/reference/maintenance.md#rebuild-a-cluster"
 
 
 def check_cluster_format(host: Host, identity: bytes) -> None:

@@ -58,7 +58,7 @@ def load_keyring(cluster: Cluster) -> Keyring:
         raise RefusedError(
             Refusal.NOT_CONFIGURED,
             f"{cluster.source.name} has no `backups`, so there are no repositories",
-            "add one (docs/guides/back-up-volumes.md); volume.backup and volume.restore also accept a FILE",
+            "add one (docs/guides/backups.md); volume.backup and volume.restore also accept a FILE",
         )
     return vault_backups.keyring(cluster, load_secrets(cluster))
 
@@ -75,7 +75,7 @@ def choose_reader(context: VolumeContext) -> Remote:
     """Return a manager to run restic on, even if Consul has no quorum. Raises RefusedError if no manager is reachable."""
     managers = context.session.via_all().managers
     if not (reachable := context.session.managers or [remote for remote in managers if not remote.is_disconnected]):
-        hint = "open the repository with restic instead: docs/guides/restore-volume.md#open-it-with-restic"
+        hint = "open the repository with restic instead: docs/reference/restores.md#open-a-backup-with-restic"
         raise RefusedError(Refusal.HOST_UNREACHABLE, "no manager is reachable to read the repositories", hint)
     return min(reachable, key=lambda remote: remote.host.name in context.survey.dead)
 

@@ -101,7 +101,7 @@ def plan_source(
         problem = f"the database of {name} is running, so its newest backup would include any mistake"
         before, after = nearest_times(listing.archives, listing.now - 600)
         example = format_second(before or math.ceil(after or listing.now - 600))
-        hint = f"name the last good moment, as in --at '{example}'; see docs/guides/point-in-time.md"
+        hint = f"name the last good moment, as in --at '{example}'; see docs/guides/recovery.md"
         raise RefusedError(Refusal.OPTION_REQUIRED, problem, hint)
     if isinstance(resumed, RecoveryPoint):
         selection = Selection(resumed)

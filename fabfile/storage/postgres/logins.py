@@ -21,7 +21,7 @@ from ...session.context import Session
 from .plan import DatabaseChanges, PasswordChange
 from .queries import run_in_server
 
-_GUIDE = "docs/guides/operate-postgres.md#change-passwords"
+_GUIDE = "docs/guides/postgres.md#change-passwords"
 # The official image trusts connections from 127.0.0.1. Before a session exists, libpq reports an error only as text.
 _LOG_IN = """
 error=$(PGPASSWORD=$(cat) PGCONNECT_TIMEOUT=3 psql -XqAtw -h "$HOSTNAME" -U "$1" -d "$2" -c '' 2>&1) && exit

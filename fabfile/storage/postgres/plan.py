@@ -244,7 +244,7 @@ def check_version(name: str, version: int, state: DatabaseState) -> None:
         raise RefusedError(
             Refusal.DATABASE_VERSION,
             f"{name} has the data of PostgreSQL {max(found)}, which version {version} cannot read",
-            f"set `postgres: {max(found)}`; a major upgrade is a dump and a restore: docs/guides/operate-postgres.md",
+            f"set `postgres: {max(found)}`; a major upgrade is a dump and a restore: docs/guides/postgres.md",
         )
 
 

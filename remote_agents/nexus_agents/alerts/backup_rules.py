@@ -41,7 +41,7 @@ def backup_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterato
                 text=f"no backups run: {ownership.describe()}",
                 resolved_text="backups are no longer waiting for a takeover",
                 action="this is expected in a rehearsal, and does not affect the owner's backups",
-                next_command="nexus status; nexus help docs/concepts/takeover.md",
+                next_command="nexus status; nexus help docs/guides/recovery.md",
                 min_duration=max(rules["backup"], 0 if is_superseded else _TAKEOVER_GRACE),
                 urgent=is_superseded,
             )

@@ -30,7 +30,7 @@ def delivery_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Itera
             text=f"{host} {single_line(describe_gaps(group))}",
             resolved_text=f"{host} no longer reports a missing version",
             action="the host keeps retrying; until then it cannot run or serve that version",
-            next_command="nexus status; nexus help docs/concepts/delivery.md",
+            next_command="nexus status; nexus help docs/reference/delivery.md",
             host=host,
             min_duration=rules["delivery"],
         )

@@ -229,7 +229,7 @@ def _unusable_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[
                 text=f"database {spec.entry_name} fails new clients: {single_line(remark.text)}",
                 resolved_text=f"database {spec.entry_name} no longer reports that it fails new clients",
                 action="it keeps running for its existing connections",
-                next_command="nexus status; nexus help docs/guides/operate-postgres.md",
+                next_command="nexus status; nexus help docs/reference/postgres.md",
                 min_duration=min_duration,
                 urgent=True,
             )
@@ -247,7 +247,7 @@ def _group_condition(spec: ServiceSpec, group: str, duration: float, *, is_writa
         text=f"database {group} has no leader that takes writes",
         resolved_text=f"database {group} takes writes again",
         action="writes resume when two members are ready",
-        next_command="nexus status; nexus help docs/guides/operate-postgres.md",
+        next_command="nexus status; nexus help docs/reference/postgres.md",
         min_duration=duration,
         urgent=True,
     )

@@ -1,4 +1,4 @@
-"""Define deploy keys, and the messages of the gate that serves them. docs/development/deploy-keys.md has the design."""
+"""Define deploy keys, and the messages of the gate that serves them. See docs/development/deploys.md#deploy-keys."""
 
 from __future__ import annotations
 

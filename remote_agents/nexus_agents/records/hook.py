@@ -1,4 +1,4 @@
-"""Publish by running the operator's command. docs/concepts/dns-records.md describes its interface."""
+"""Publish by running the operator's command. docs/reference/dns.md describes its interface."""
 
 from __future__ import annotations
 

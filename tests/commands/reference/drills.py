@@ -14,7 +14,7 @@ _NOTES = {
     "hang-service": "A `tcp` or `ttl` check cannot detect a hang, so use `http`. Requests in the first 5 s may fail.",
     "bad-release": "Jobs, stop-first services and those with `auto_revert: false` or a `ttl` check are not eligible.",
     "kill-database": """**Queries fail until a standby has taken over.** It needs three ready members. With `wan` timing,
-        the limit is 45 s. See [Test a database failover](../guides/drills.md#test-a-database-failover).""",
+        the limit is 45 s. See [Test a database failover](monitoring.md#database-drill).""",
     "kill-balancer": "With a single load balancer, requests fail until it has restarted.",
     "kill-mesh": "A single host has no mesh, and refuses this drill.",
     "stop-host": "Outside the lab, it requires `--mode reboot`, which resets the host without a clean shutdown.",
@@ -31,8 +31,8 @@ _NOTES = {
 
 def drills_page() -> str:
     intro = paragraph("""A drill injects one fault under load, and checks the recovery against a guarantee. **The faults are
-        real**: read [the guide](../guides/drills.md), and start with `--dry-run`. To set stricter limits, list the drill
-        under [`guarantees`](hosts.md#guarantees).""")
+        real**: read [the guide](../guides/monitoring.md#test-recovery-with-drills), and start with `--dry-run`.
+        To set stricter limits, list the drill under [`guarantees`](hosts.md#guarantees).""")
     return page("Drills", "fabfile/chaos/faults/", [intro, *(b for fault in ALL_FAULTS.values() for b in _section(fault))])
 
 

@@ -37,7 +37,7 @@ _VARIABLES = {
     },
     "Set for the DNS hook": {
         "NEXUS_DNS_HOST NEXUS_DNS_ADDRESSES NEXUS_DNS_DOMAINS NEXUS_DNS_EPOCH NEXUS_DNS_TTL NEXUS_DNS_SECRET": (
-            "See [Public DNS records](../concepts/dns-records.md#the-hook)."
+            "See [Public DNS records](dns.md#the-hook)."
         ),
     },
     "Set for each instance": {

@@ -34,7 +34,7 @@ _ALERT_RESPONSES = {
     "certificate": ("once it has expired", "see [Certificate errors](../runbook/certificate-errors.md)"),
     "snapshot": ("no", "read `nexus host.logs HOST --unit nexus-snapshot`"),
     "agent": ("no", "run `nexus doctor`"),
-    "delivery": ("no", "see [Delivery](../concepts/delivery.md#if-a-host-cannot-catch-up)"),
+    "delivery": ("no", "see [Delivery](delivery.md#if-a-host-cannot-catch-up)"),
     "server_errors": ("no", "see [HTTP errors](../runbook/http-errors.md)"),
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "firewall": ("no", "see [Drift](../runbook/drift.md)"),
@@ -75,7 +75,8 @@ def alerts_page() -> str:
 
 
 def _alerts() -> Iterator[str]:
-    yield paragraph("""All rules are enabled once you [configure a channel](../guides/alerts.md). Under `alerts.rules`,
+    yield paragraph("""All rules are enabled once you [configure a channel](../guides/monitoring.md#set-up-alerts).
+        Under `alerts.rules`,
         change a rule's threshold or disable it with `false`:""")
     yield code(
         "yaml",

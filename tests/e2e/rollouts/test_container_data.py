@@ -72,7 +72,7 @@ def test_database_in_a_container_is_a_risk_and_can_be_kept(cluster: Lab, tmp_pat
         assert (result.returncode, "no-volume:web" in result.stderr) == (1, True)
         assert "volume: /anonymous/other, /data/users\n" in result.stderr
 
-    # The steps of docs/guides/data-risks.md.
+    # The steps of docs/reference/data-risks.md.
     cluster.inv_ok("service.maintenance", "web", "on", "--yes")
     directory = "/var/lib/nexus-volumes/data"
     cluster.run(

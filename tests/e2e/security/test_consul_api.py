@@ -1,4 +1,4 @@
-"""Consul's API: who can use its socket, each ACL token's permissions, and the commands of docs/guides/consul-access.md."""
+"""Consul's API: who can use its socket, each ACL token's permissions, and the commands of docs/reference/api.md."""
 
 from __future__ import annotations
 

@@ -102,7 +102,7 @@ def test_host_is_trusted_by_its_certificate(unpinned: Lab, known_hosts: Path, ki
 
 
 def test_custom_task_runs_only_if_every_host_key_is_trusted(unpinned: Lab, tmp_path: Path, known_hosts: Path) -> None:
-    """Plain Invoke runs the example of docs/guides/custom-tasks.md, with the package under its installed name."""
+    """Plain Invoke runs the example of docs/reference/api.md, with the package under its installed name."""
     lab = unpinned
     shutil.copy(ROOT / "examples/custom-tasks/tasks.py", tmp_path)
     (tmp_path / "nexus_ops").symlink_to(ROOT / "fabfile")

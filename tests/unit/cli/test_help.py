@@ -103,7 +103,7 @@ def test_help_prints_a_documentation_page(nexus: Nexus, name: str) -> None:
 
 def test_installed_program_cites_pages_by_command(nexus: Nexus) -> None:
     keys = " ".join(nexus("service.keys").split())
-    assert "(nexus help guides/configuration)" in keys
+    assert "(nexus help guides/services)" in keys
     assert "docs/" not in keys
 
 

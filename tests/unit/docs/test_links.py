@@ -8,6 +8,7 @@ from urllib.parse import unquote, urlsplit
 
 import pytest
 
+from fabfile.common.manual import find_page
 from fabfile.common.resources import RESOURCES_DIR
 from tests.support.markdown import CURRENT_PAGES, DOCS_DIR, PAGES, anchors, links, page_id
 
@@ -97,7 +98,16 @@ def test_pages_named_in_the_code_exist() -> None:
         f"{page_id(file)}: {path}"
         for file in files
         if file.suffix in (".py", ".sh", ".j2", ".js", ".yml", ".yaml")
-        for path in re.findall(r"(?<![\w/])docs/[\w./-]+\.\w+(?:#[\w-]+)?", file.read_text(encoding="utf-8"))
+        for path in re.findall(r"(?:(?<![\w/])|(?<=\\n))docs/[\w./-]+\.\w+(?:#[\w-]+)?", file.read_text(encoding="utf-8"))
         if not resolves(path, RESOURCES_DIR / "README.md")
     ]
     assert not broken, "\n".join(broken)
+
+
+def test_pages_of_help_commands_exist():
+    """Alerts and hints also name a page as the argument of `nexus help`."""
+    files = [*RESOURCES_DIR.glob("fabfile/**/*.py"), *RESOURCES_DIR.glob("remote_agents/**/*.py"), *CURRENT_PAGES]
+    pattern = r"(?:nexus|inv) help ((?:docs|guides|concepts|reference|runbook)[\w/#-]*(?:\.md)?)"
+    names = {name for file in files for name in re.findall(pattern, file.read_text(encoding="utf-8"))}
+    assert names
+    assert [name for name in names if not find_page(name)] == []

@@ -11,6 +11,7 @@ import pytest
 
 from fabfile.chaos import views
 from fabfile.chaos.faults.catalog import ALL_FAULTS
+from fabfile.cli.help.topics import DEVELOPMENT_TOPIC
 from fabfile.cli.namespace import namespace
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.reference import hosts_json_schema, plain_text, services_json_schema
@@ -55,7 +56,8 @@ def test_generated_files_are_up_to_date() -> None:
 def test_every_command_and_option_is_listed() -> None:
     text = source("docs/reference/commands/*.md")
     sections = dict(re.findall(r"(?ms)^## `(\S+)`$(.*?)(?=^#|\Z)", text))
-    contexts = namespace().to_contexts()
+    for_developers = {entry.name for entry in DEVELOPMENT_TOPIC.entries}
+    contexts = [context for context in namespace().to_contexts() if context.name not in for_developers]
     assert sections.keys() == {context.name for context in contexts}
     options = [(c.name, a.names[0]) for c in contexts for a in c.args.values() if not a.positional]
     assert [(command, name) for command, name in options if f"--{name}" not in sections[command]] == []
@@ -104,11 +106,15 @@ def test_every_environment_variable_is_listed() -> None:
 
 
 def test_terminal_description_names_the_linked_page() -> None:
-    assert plain_text("a [`job`](../guides/jobs.md) at `0 3 * * *`") == "a job (docs/guides/jobs.md) at 0 3 * * *"
+    assert (
+        plain_text("a [`job`](../guides/services.md#schedule-a-job) at `0 3 * * *`")
+        == "a job (docs/guides/services.md#schedule-a-job) at 0 3 * * *"
+    assert plain_text("[rules](rollouts.md#reverts)") == "rules (docs/reference/rollouts.md#reverts)"
+    )
 
 
 @pytest.mark.parametrize(
-    ("page", "versions"), [("docs/index.md", set()), ("docs/benchmarks.md", set()), ("README.md", {"3.15", "1.17", "1.1"})]
+    ("page", "versions"), [("docs/benchmarks.md", set()), ("README.md", {"3.15", "1.17", "1.1"})]
 )
 def test_figures_are_in_the_raw_results(page: str, versions: set[str]) -> None:
     """`versions` are the page's version numbers, which look like figures."""

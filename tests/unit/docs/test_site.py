@@ -9,8 +9,10 @@ import pytest
 from markdown_it import MarkdownIt
 
 from fabfile.common.resources import RESOURCES_DIR
+from fabfile.common.version import PREVIOUS_VERSION
 from tests.commands.testing import SITE_STEP, full_steps
 from tests.support.markdown import DOCS_DIR, page_id
+from tests.support.toolkit_releases import RELEASE_COMMITS
 
 CONFIG = (RESOURCES_DIR / "zensical.toml").read_text()
 
@@ -35,3 +37,13 @@ def test_page_has_the_same_structure_as_on_github(page: Path) -> None:
 def test_ci_builds_the_site() -> None:
     parts = re.findall(r"--full (\S+)", (RESOURCES_DIR / ".ci/run").read_text())
     assert SITE_STEP in full_steps(",".join(parts).split(","), "")
+
+
+@pytest.mark.parametrize(
+    "page", [p for p in sorted(DOCS_DIR.rglob("*.md")) if "development" not in p.parts[-2:]], ids=page_id
+)
+def test_page_for_users_names_no_test_and_no_earlier_release(page):
+    """Only the upgrade guide names one, the release from which a cluster can upgrade."""
+    allowed = {"{}.{}.0".format(*PREVIOUS_VERSION)} if page.name == "upgrade.md" else set()
+    text = page.read_text(encoding="utf-8")
+    assert {*re.findall(r"\btest_\w+", text), *RELEASE_COMMITS.keys() & re.findall(r"\d[\d.]*\d", text)} <= allowed

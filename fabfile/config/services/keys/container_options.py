@@ -414,7 +414,7 @@ CONTAINER_OPTION_KEYS = (
         "tmpfs",
         validate_tmpfs,
         "in-memory directories in the container, empty at each start, for "
-        "[disposable files](../guides/data-risks.md#move-data-into-a-volume); one path or a list",
+        "[disposable files](data-risks.md#move-data-into-a-volume); one path or a list",
         "none",
         requires=_REQUIRES_IMAGE,
     ),

@@ -222,7 +222,7 @@ def attach_route_files(services: Services, contents: Mapping[str, bytes]) -> Ser
 FILES_KEY = Key(
     "files",
     validate_files,
-    "[files](../guides/configuration.md) from the directory of `services.yml` or a subdirectory, mounted "
+    "[files](../guides/services.md) from the directory of `services.yml` or a subdirectory, mounted "
     "read-only: a list of entries like `redis.conf:/usr/local/etc/redis/redis.conf`",
     "none",
 )

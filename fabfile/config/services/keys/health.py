@@ -198,7 +198,8 @@ CHECK_KEY = Key(
 SLO_KEY = Key(
     "slo",
     validate_slo,
-    "service level objectives; a [drill](../guides/drills.md) fails if its requests do not meet them",
+    "service level objectives; a [drill](../guides/monitoring.md#test-recovery-with-drills) "
+    "fails if its requests do not meet them",
     "not checked",
     keys=SLO_KEYS,
     requires=(("domain", "requires domain: drills send their requests there"),),

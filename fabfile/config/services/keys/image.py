@@ -50,7 +50,7 @@ BUILD_KEYS = (
     Key(
         "secrets",
         validate_build_secrets,
-        "[secrets](../guides/deploy-image.md#use-a-secret-in-the-build) for `RUN --mount=type=secret,id=ID`: "
+        "[secrets](../guides/deploy.md#use-a-secret-in-the-build) for `RUN --mount=type=secret,id=ID`: "
         "a list of names, or `{ID: NAME}`",
         "none",
     ),
@@ -117,9 +117,10 @@ IMAGE_KEYS = (
     Key(
         "build",
         validate_image_build,
-        "[build the image locally](../guides/deploy-image.md) and upload it to the workers: the directory of "
+        "[build the image locally](../guides/deploy.md) and upload it to the workers: the directory of "
         "its `Dockerfile`, "
-        "or a mapping. With [`source`](../guides/deploy-source.md): the command that builds the source, run locally in the "
+        "or a mapping. With [`source`](../guides/deploy.md#deploy-a-program-from-source): "
+        "the command that builds the source, run locally in the "
         "directory of `services.yml` before each `plan` and `deploy`. With both `source` and `image`, a list is that "
         "command and a mapping describes the image",
         "nothing is built",

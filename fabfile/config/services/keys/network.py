@@ -83,8 +83,7 @@ NETWORK_KEYS = (
     Key(
         "networks",
         validate_network_names,
-        "the [networks](../guides/connect-services.md) that the service joins; it can connect only to services "
-        "that share one",
+        "the [networks](../guides/networks.md) that the service joins; it can connect only to services that share one",
         "`[default]`",
     ),
     Key(

@@ -95,7 +95,7 @@ _PUBLISH_ENTRY_KEYS = (
     Key(
         "allow_from",
         _validate_sources,
-        "the networks that can connect. The port of a [restricted route](../guides/routes.md#prevent-bypasses) requires "
+        "the networks that can connect. The port of a [restricted route](routes.md#restrictions) requires "
         'it; `[0.0.0.0/0, "::/0"]` admits everyone',
         "any address",
     ),
@@ -318,7 +318,7 @@ EXTRA_PORT_KEYS = (
     Key(
         "publish",
         _validate_publish,
-        "[host ports](../guides/connect-services.md#publish-a-port) that are forwarded to the service",
+        "[host ports](../guides/networks.md#publish-a-port) that are forwarded to the service",
         "none",
         entry_keys=_PUBLISH_ENTRY_KEYS,
     ),

@@ -99,8 +99,8 @@ POSTGRES_KEYS = (
     Key(
         "near",
         validators.validate_service_name,
-        "load balancers [prefer the instances on the host of this database's leader](../guides/three-clouds.md#serve-pages-"
-        "beside-the-database). Requires a route, and excludes `sticky` and autoscaling",
+        "load balancers [prefer the instances on the host of this database's leader]"
+        "(network.md#routing-to-the-databases-host). Requires a route, and excludes `sticky` and autoscaling",
         "none",
         range="a service in this file that has `postgres`",
     ),
@@ -184,7 +184,7 @@ def _key_problems(service: Mapping[str, Any], refused: set[str]) -> _Problems:
         advice = "use a Debian-based one. Alpine sorts text differently, so move existing data by dump and restore"
         yield ("image",), f"cannot be an Alpine image; {advice}"
     elif (tagged := _TAGGED_VERSION.search(str(service.get("image")))) and tagged[1] != _version(service):
-        advice = "use the same major version in both. An upgrade is a dump and a restore: docs/guides/operate-postgres.md"
+        advice = "use the same major version in both. An upgrade is a dump and a restore: docs/guides/postgres.md"
         yield ("image",), f"has PostgreSQL {tagged[1]}, but postgres is {_version(service)}; {advice}"
 
 

@@ -360,7 +360,7 @@ ENV_KEYS = (
         "env",
         {entry_name_validator(validate_env_name): validate_env_value},
         "environment variables: a mapping, or a list of `NAME=value`; in a list, a bare name takes its value from your "
-        "environment. `${secret:NAME}` in a value inserts a [secret](../guides/configuration.md#pass-secrets)",
+        "environment. `${secret:NAME}` in a value inserts a [secret](../guides/services.md#pass-secrets)",
         "none",
         range=validate_env_value.range,
         schema={
@@ -374,7 +374,7 @@ ENV_KEYS = (
     Key(
         "env_file",
         validate_file_names,
-        "files of `NAME=value` lines; `env` and `secrets` take precedence; see [variables](../guides/configuration.md)",
+        "files of `NAME=value` lines; `env` and `secrets` take precedence; see [variables](../guides/services.md)",
         "none",
     ),
 )

@@ -19,7 +19,7 @@ from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, MessageOnlyError, did_you_mean, validator
 from .source import is_static_site
 
-ROLLOUT_HINT = "see docs/concepts/rollouts.md"
+ROLLOUT_HINT = "see docs/guides/releases.md"
 
 
 @validator({"enum": [order.value for order in UpdateOrder]}, "`start-first` or `stop-first`")
@@ -114,14 +114,15 @@ ROLLOUT_KEYS = (
     Key(
         "update",
         validate_update_order,
-        "whether a new instance starts before or after the old one stops; see [Rollouts](../concepts/rollouts.md)",
+        "whether a new instance starts before or after the old one stops; see [Rollouts](../guides/releases.md)",
         "`stop-first` with `network: host`, `devices`, or a writable volume that is not `shared`; otherwise `start-first`",
     ),
     Key("auto_revert", validators.validate_boolean, "return to the previous version if a new one fails", "`true`"),
     Key(
         "depends_on",
         validate_dependencies,
-        "services that must be healthy [before a new version](../concepts/rollouts.md#order) or its release command starts",
+        "services that must be healthy [before a new version](rollouts.md#release-commands-and-dependencies) "
+        "or its release command starts",
         "none",
     ),
     Key(

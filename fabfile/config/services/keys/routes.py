@@ -56,7 +56,7 @@ _MISSING_CERTIFICATE_MESSAGE = "is required: a PEM file with the certificate and
 _MISSING_KEY_MESSAGE = "is required: the name of the secret with the private key (inv secrets.set NAME --file key.pem)"
 
 _FALSE = {"const": False}  # the JSON schema of the value that opens an inherited restriction
-_INHERITED = "[inherited](../guides/routes.md#restrict-access), otherwise"
+_INHERITED = "[inherited](../guides/domains.md#restrict-access), otherwise"
 
 _REQUIRES_DOMAIN_PREFIX = "requires domain: the load balancer"
 
@@ -227,7 +227,7 @@ _ASK_KEY = Key(
     "ask",
     validator(validate_url_path.schema, validate_url_path.range)(_validate_ask_path),
     "instead of the other two: the path at which the service answers 200 if the name in `?domain=` may "
-    "[get a certificate](../guides/domains.md#let-customers-bring-a-domain)",
+    "[get a certificate](../guides/domains.md#serve-your-customers-domains)",
     missing_message="is required",
 )
 _CERTIFICATE_SCHEMA, _ASK_SCHEMA = Schema(schema_for_keys(_CERTIFICATE_KEYS)), Schema(schema_for_keys([_ASK_KEY]))
@@ -278,13 +278,13 @@ ROUTE_OPTION_KEYS = (
         "basic_auth",
         validate_basic_auth,
         "require HTTP basic authentication: maps each user to the "
-        "[secret](../guides/configuration.md#pass-secrets) with the password",
+        "[secret](../guides/services.md#pass-secrets) with the password",
         f"{_INHERITED} no authentication",
     ),
     Key(
         "forward_auth",
         validate_forward_auth,
-        "an [authentication service](../guides/routes.md#restrict-access) in this file, such as Authelia, that "
+        "an [authentication service](../guides/domains.md#restrict-access) in this file, such as Authelia, that "
         "authorizes each request",
         f"{_INHERITED} no authentication",
         entry_keys=_FORWARD_AUTH_KEYS,

@@ -250,7 +250,7 @@ def find_schedule_conflicts(service: Mapping[str, Any]) -> Iterator[tuple[str, s
 SCHEDULE_KEY = Key(
     "schedule",
     validate_schedule,
-    "makes the service a [job](../guides/jobs.md) that runs once at each scheduled time, on one worker",
+    "makes the service a [job](../guides/services.md#schedule-a-job) that runs once at each scheduled time, on one worker",
     "the service runs continuously",
     keys=SCHEDULE_KEYS,
 )

@@ -272,7 +272,7 @@ def check_service_secrets(services: Services, secrets: Secrets | None, generated
     if errors:
         option = f" --env {services.environment}" if services.environment else ""
         commands = "; ".join(f"inv secrets.set {name}{option}" for name in unset)
-        raise InputError(errors, commands or "see docs/guides/configuration.md#pass-secrets")
+        raise InputError(errors, commands or "see docs/guides/services.md#pass-secrets")
 
 
 def _find_secret_errors(service: Service, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
@@ -302,7 +302,7 @@ SECRET_KEYS = (
     Key(
         "secrets",
         validate_secrets,
-        "[secrets](../guides/configuration.md#pass-secrets) from the vault (`inv secrets.set NAME`): a list of names, or "
+        "[secrets](../guides/services.md#pass-secrets) from the vault (`inv secrets.set NAME`): a list of names, or "
         "`{VARIABLE: NAME}`. Each is "
         "provided as the file `/run/secrets/NAME` and as an environment variable",
         "none",

@@ -35,7 +35,7 @@ ASSETS_KEY = Key(
     "assets",
     validate_directory,
     "a directory of the image, such as `/rails/public/assets`, in which every instance also has the hashed files of "
-    "recent versions during a rollout; see [the guide](../guides/deploy-image.md)",
+    "recent versions during a rollout; see [the guide](../guides/deploy.md)",
     "each instance has only the files of its own image",
     requires=(
         ("image", "requires image; for a command, make the build keep the files of the previous version"),
@@ -169,7 +169,8 @@ SOURCE_KEYS = (
     Key(
         "source",
         validate_source,
-        "a directory or tar archive next to `services.yml` that is [uploaded to the workers](../guides/deploy-source.md). "
+        "a directory or tar archive next to `services.yml` that is "
+        "[uploaded to the workers](../guides/deploy.md#deploy-a-program-from-source). "
         "`command` and `working_dir` can be relative to it: `./bin/serve`. With an image, "
         "`./site:/srv/site` sets the mount point in the container. With `{arch}` in the path, each worker gets the "
         "directory for its architecture",
@@ -222,7 +223,7 @@ STATIC_KEY = Key(
     "static",
     validate_source,
     "a directory or tar archive next to `services.yml` whose [files the load balancers "
-    "serve](../guides/static-site.md) at `domain`. "
+    "serve](../guides/deploy.md#host-a-static-site) at `domain`. "
     "Other requests go to the instances; without `command` or `image`, the service is a static site",
     "none",
     requires=(("domain", "requires domain: the load balancers serve the files there"),),

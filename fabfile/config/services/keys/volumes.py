@@ -40,8 +40,8 @@ _ASYNC = "async"
 _READ_ONLY_BY_MODE = {"ro": True, "rw": False}
 _DOCKER_MOUNT_OPTIONS = ("cached", "consistent", "delegated", "nocopy", "rprivate", "rshared", "rslave", "z", "Z")
 
-STANDBY_HINT = "see docs/guides/standby-volumes.md"
-BACKUP_HINT = "see docs/guides/back-up-volumes.md"
+STANDBY_HINT = "see docs/guides/volumes.md#give-a-volume-a-standby"
+BACKUP_HINT = "see docs/guides/backups.md"
 _HOUR, _DAY = 3600, 86400
 
 
@@ -101,7 +101,8 @@ _POLICY_KEYS = (
     Key(
         "continuous",
         _interval_or_false(_HOUR, 90 * _DAY, "7d"),
-        "with `postgres`, the period in which [any second can be restored](../guides/point-in-time.md); at most `keep`",
+        "with `postgres`, the period in which "
+        "[any second can be restored](../guides/recovery.md#restore-postgresql-to-any-second); at most `keep`",
         "`7d`, or `keep` if that is shorter",
     ),
     Key("limit", validators.size_validator("1K", "10M"), "the maximum upload rate, in bytes per second", "none"),
@@ -581,7 +582,8 @@ VOLUMES_KEY = Key(
         Key(
             "standby",
             _validate_standby,
-            "keeps a [copy of a named volume on a second worker](../guides/standby-volumes.md). With `true`, the response "
+            "keeps a [copy of a named volume on a second worker](../guides/volumes.md#give-a-volume-a-standby). "
+            "With `true`, the response "
             "to a write waits for the copy; with `async`, a failover can lose the last seconds. An application's volumes "
             "must agree, and environments do not inherit it",
             "`false`",
@@ -595,13 +597,13 @@ VOLUMES_KEY = Key(
         Key(
             "writers",
             _validate_writers,
-            "the services that may [write to it at the same time](../guides/data-risks.md#share-a-volume); set it once",
+            "the services that may [write to it at the same time](data-risks.md#share-a-volume); set it once",
             "a second writer is a data risk",
         ),
         Key(
             "backup",
             _validate_backup,
-            "enables [scheduled backups](../guides/back-up-volumes.md) of a named volume; `false` if it needs none",
+            "enables [scheduled backups](../guides/backups.md) of a named volume; `false` if it needs none",
             "none, and `inv plan` warns",
         ),
         *(replace(key, name=f"backup.{key.name}") for key in _POLICY_KEYS),

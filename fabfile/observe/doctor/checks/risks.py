@@ -155,7 +155,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "each volume has scheduled backups, or was backed up in the last month",
         Severity.RISK,
         "volumes {how}: {names}",
-        "inv volume.backup {name} FILE\nto schedule backups: docs/guides/back-up-volumes.md",
+        "inv volume.backup {name} FILE\nto schedule backups: docs/guides/backups.md",
         _check_volume_backups,
     ),
     Check(
@@ -187,7 +187,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "with several load balancers, a failed one is removed from DNS",
         Severity.RISK,
         "DNS keeps sending users to a load balancer that fails: {names}",
-        "docs/guides/dns-failover.md",
+        "docs/guides/high-availability.md#set-up-dns-failover",
         _check_dns_failover,
     ),
     Check(

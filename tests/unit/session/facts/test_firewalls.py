@@ -232,4 +232,4 @@ def test_arbitrary_output_never_raises(lines: list[str]) -> None:
 def test_firewalld_commands_leave_the_bridge_in_dockers_zone_and_match_the_guide() -> None:
     commands = firewalld_commands().split("; ")
     assert [command.split()[2] for command in commands if "nexus0" in command] == ["--zone=docker"]
-    assert "\n".join(commands) in (Path(__file__).parents[4] / "docs/guides/firewall.md").read_text()
+    assert "\n".join(commands) in (Path(__file__).parents[4] / "docs/reference/network.md").read_text()
