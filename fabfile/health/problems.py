@@ -97,14 +97,14 @@ class ProblemKind(Enum):
         "each replicated database takes writes and has its standbys",
         Severity.DOWN,
         "database {name} cannot take writes: {why}",
-        "inv service.logs {name}\ndocs/reference/postgres.md#status",
+        "inv service.logs {name}\ndocs/reference/postgres.md",
     )
     DATABASE_UNUSABLE = ProblemSpec(
         "database clients",
         "a new client can connect to each database, and write",
         Severity.DOWN,
         "database {name} fails new clients on {places}: {what}",
-        "inv service.logs {name}\ndocs/reference/postgres.md#status",
+        "inv service.logs {name}\ndocs/reference/postgres.md",
     )
     DATABASE_UNSAFE = ProblemSpec(
         "database durability",
@@ -202,14 +202,14 @@ class ProblemKind(Enum):
         "no instance is waiting for a worker with enough memory or the right architecture",
         Severity.BROKEN,
         "service {name} {why}",
-        "start, undrain or add a worker\ndocs/reference/failover.md#placement",
+        "start, undrain or add a worker\ndocs/reference/failover.md",
     )
     VERSION_MISSING = ProblemSpec(
         "delivery",
         "each host has the versions that it may have to run or serve",
         Severity.BROKEN,
         "{what}",
-        "if this lasts, run inv deploy\ninv host.logs {hosts} --unit nexus-delivery\ndocs/reference/delivery.md#if-a-host-cannot-catch-up",
+        "if this lasts, run inv deploy\ninv host.logs {hosts} --unit nexus-delivery\ndocs/reference/delivery.md",
     )
     SERVER_ERRORS = ProblemSpec(
         "server errors",
@@ -265,14 +265,14 @@ class ProblemKind(Enum):
         "no database has lost recovery points within the last day",
         Severity.RISK,
         "{subject} cannot restore the time between {start} and {end}",
-        "inv volume.backups {name}\ndocs/reference/restores.md#ranges-and-gaps",
+        "inv volume.backups {name}\ndocs/reference/restores.md",
     )
     DRILL_SKIPPED = ProblemSpec(
         "skipped drill",
         "a host has the memory and disk space for each database's default restore drill",
         Severity.RISK,
         "{what}",
-        "add memory or disk space, then: inv chaos.restore-volume {name}\ndocs/reference/backups.md#restore-drills",
+        "add memory or disk space, then: inv chaos.restore-volume {name}\ndocs/reference/backups.md",
     )
     SNAPSHOT_UPLOAD = ProblemSpec(
         "snapshot upload",

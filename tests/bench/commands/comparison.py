@@ -15,8 +15,8 @@ from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.report import format_number, table
 
-_COMMANDS = ("doctor", "verify", "deploy", "service.restart", "volume.restore", "volume.move", "service.deploy")
-_COMMANDS += ("app.remove", "add-worker", "host.remove")
+_COMMANDS = {"doctor", "verify", "deploy", "service.restart", "volume.restore", "volume.move", "service.deploy"}
+_COMMANDS |= {"app.remove", "add-worker", "host.remove"}
 _NOTES = "- Times are medians in seconds, from nearby. Each round sets up a new cluster, and the releases alternate.\n"
 
 

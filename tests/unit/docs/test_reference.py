@@ -106,16 +106,11 @@ def test_every_environment_variable_is_listed() -> None:
 
 
 def test_terminal_description_names_the_linked_page() -> None:
-    assert (
-        plain_text("a [`job`](../guides/services.md#schedule-a-job) at `0 3 * * *`")
-        == "a job (docs/guides/services.md#schedule-a-job) at 0 3 * * *"
+    assert plain_text("a [`job`](../guides/services.md) at `0 3 * * *`") == "a job (docs/guides/services.md) at 0 3 * * *"
     assert plain_text("[rules](rollouts.md#reverts)") == "rules (docs/reference/rollouts.md#reverts)"
-    )
 
 
-@pytest.mark.parametrize(
-    ("page", "versions"), [("docs/benchmarks.md", set()), ("README.md", {"3.15", "1.17", "1.1"})]
-)
+@pytest.mark.parametrize(("page", "versions"), [("docs/benchmarks.md", set()), ("README.md", {"3.15", "1.17", "1.1"})])
 def test_figures_are_in_the_raw_results(page: str, versions: set[str]) -> None:
     """`versions` are the page's version numbers, which look like figures."""
     figure = r"(?<![\d.])(?:\d+ of \d+(?:,\d+)?|\d+\.\d+(?!\.?\d))"

@@ -173,4 +173,4 @@ def test_fix_steps_cite_existing_commands_and_pages() -> None:
             for name in re.findall(r"\binv ([a-z][\w.-]*)", step):
                 assert name in commands, f"{check.name}: inv {name}"
             if step.startswith("docs/"):
-                assert (RESOURCES_DIR / step).is_file(), step
+                assert (RESOURCES_DIR / step.partition("#")[0]).is_file(), step
