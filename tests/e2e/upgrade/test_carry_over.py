@@ -30,7 +30,7 @@ def assert_refused(lab: Lab) -> None:
         result = lab.inv(*command.split())
         assert result.returncode != 0, command
         assert "deployed by an older version" in result.stderr, (command, result.stdout, result.stderr)
-        assert "guides/upgrade" in result.stderr, command
+        assert "reference/maintenance" in result.stderr, command
     assert (lab.run("m1", checksums), lab.secrets()) == before
 
 

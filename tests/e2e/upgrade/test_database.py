@@ -69,7 +69,8 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
 
     wait_for_open_range(database, "db-data")
     database.sql("INSERT INTO orders DEFAULT VALUES")  # in no dump and no base backup
-    database.sql("SELECT setval('orders_id_seq', 9000)")  # nextval logs 32 values ahead, which a recovery would skip
+    # nextval logs 32 values ahead. A recovery or a new leader skips them, unlike a base backup of the earlier leader.
+    database.sql("SELECT setval('orders_id_seq', 9000), setval('shop.items_id_seq', 9000)")
     updated, before_mistake = describe(lab, "db-1"), next_second()
     database.sql("DELETE FROM orders")
 
