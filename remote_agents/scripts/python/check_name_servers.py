@@ -8,7 +8,7 @@ import os
 import socket
 import sys
 import time
-from threading import Thread
+from concurrent.futures import ThreadPoolExecutor
 
 ATTEMPTS = 2
 TIMEOUT = 1.5  # seconds per attempt
@@ -36,14 +36,11 @@ def main(path: str) -> None:
     with contextlib.suppress(OSError), open(path, encoding="utf-8", errors="replace") as file:
         rows = [line.split() for line in file]
         servers = [row[1] for row in rows if len(row) > 1 and row[0] == "nameserver"][:MAX_SERVERS]
-        results = dict.fromkeys(servers, False)
-        threads = [Thread(target=lambda a: results.update({a: is_unresponsive(a)}), args=(a,)) for a in results]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        for address in filter(results.get, results):
-            print("mute", address)
+        with ThreadPoolExecutor(MAX_SERVERS) as pool:
+            unresponsive = list(pool.map(is_unresponsive, servers))
+        for index, address in enumerate(servers):
+            if unresponsive[index]:
+                print("mute", address)
 
 
 main(sys.argv[1])
