@@ -52,6 +52,8 @@ def record_without_changes(plan: ApplicationPlan, ancestry: Ancestry) -> Applica
     """Return the record of a deploy that changes nothing, or None if the stored one should stay."""
     stored = plan.before.record
     record = _with_newer_commit(plan, ancestry) or (stored and replace(stored, builds=plan.build.images.inputs))
+    if record and stored and stored.key and not record.key:  # the key's code still runs, and stays protected
+        record = replace(record, key=stored.key, operator=stored.operator, checkout=stored.checkout)
     return None if record == stored else record
 
 
@@ -97,9 +99,11 @@ def application_checkout_risks(
 
 def _risks_after_key(app: str, record: ApplicationRecord, ancestry: Ancestry) -> tuple[DataRisk, ...]:
     """Return a risk unless an operator's checkout is known to contain what a deploy key has deployed."""
-    if ancestry is Ancestry.CURRENT:
+    is_dirty = record.commit and record.commit.is_dirty  # no later commit proves that it has those changes
+    if ancestry is Ancestry.CURRENT and not is_dirty:
         return ()
-    deployed = f"commit {record.commit.label}" if record.commit else "the version"
+    deployed = f"commit {record.commit.id}" if record.commit else "the version"
+    deployed = f"the uncommitted changes to {deployed}" if is_dirty else deployed
     message = (
         f"this checkout may undo changes, because it is not known to contain {deployed} that {record.operator} deployed"
     )

@@ -128,9 +128,10 @@ def _has_changes_of(directory: Path, local: Commit, commit: str) -> bool:
 
 def _has_squashed(directory: Path, deployed: Commit) -> bool:
     """Return whether a newer commit has the deployed content. An older one has it too if the deploy was a revert."""
-    ids = _ids(directory, "log", f"--max-count={MAX_ANCESTORS}", "--no-show-signature", "--format=%H %T", "HEAD", "--")
-    trees = dict(zip(ids[::2], ids[1::2], strict=True))
-    return any(tree == deployed.tree and commit not in deployed.ancestors for commit, tree in trees.items())
+    # A shallow clone records only some ancestors, so theirs are excluded too.
+    older = (f"^{commit}" for commit in deployed.ancestors if re.fullmatch("[0-9a-f]+", commit))
+    options = (f"--max-count={MAX_ANCESTORS}", "--ignore-missing", "--no-show-signature", "--format=%T")
+    return deployed.tree in _ids(directory, "log", *options, "HEAD", *older, "--")
 
 
 def _missing_parents(directory: Path) -> list[str]:

@@ -10,6 +10,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import with_application
+from fabfile.config.model.cluster import KeyLogin
 from fabfile.config.model.service import Published
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
 from fabfile.deploy.delivery.application_build import ApplicationBuild
@@ -24,6 +25,8 @@ from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.plans import no_databases, parse_application, published_applications
 from tests.unit.session.workspace.test_git import clone, commit, git
 
+KEY = KeyLogin("ci", "shop")
+
 
 @dataclass
 class Deploys:
@@ -31,15 +34,16 @@ class Deploys:
 
     published: Published = field(default_factory=Published)
 
-    def risks(self, directory: Path, environment: str = "") -> list[str]:
+    def risks(self, directory: Path, environment: str = "", key: KeyLogin | None = None) -> list[str]:
         """Return the IDs of a deploy's risks, and apply it if there are none."""
         file, published = directory / "services.yml", self.published
         services = parse_services_text(file.read_text(), file, environment=environment)
-        record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
+        record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()), key)
+        cluster = replace(CLUSTER, deploy_key=key)
         plan = plan_application(
-            CLUSTER, ApplicationBuild(services), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
+            cluster, ApplicationBuild(services), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
         )
-        risks = application_checkout_risks(CLUSTER, plan, ancestry, published)
+        risks = application_checkout_risks(cluster, plan, ancestry, published)
         if not risks and (stored := plan.after.record if plan.publishes else record_without_changes(plan, ancestry)):
             self.published = replace(
                 with_application(published, plan.after), records={**published.records, services.app: stored}
@@ -187,3 +191,31 @@ def test_copy_without_git_may_replace_only_another_such_copy(deploys: Deploys, t
     assert deploys.risks(edit(copy, "old")) == ["unrelated:shop"]
     for version in ("one", "two"):
         assert not deploys.risks(edit(copy, version, "app: blog"))
+
+
+@pytest.mark.parametrize("change", [edit, release])
+def test_own_changes_do_not_hide_those_that_a_key_has_not_committed(ann, deploys, change):
+    holder = clone(ann, "holder")
+    assert not deploys.risks(edit(holder, "hotfix"), key=KEY)
+    record = deploys.published.records["shop"]  # as if the edit had been to the code
+    record = replace(record, commit=replace(record.commit, has_edited_services=False))
+    deploys.published = replace(deploys.published, records={"shop": record})
+    assert deploys.risks(change(ann, "other")) == ["behind:shop"]
+
+
+def test_deploy_without_changes_leaves_the_code_of_a_key_protected(ann):
+    deploys, stale = Deploys(), clone(ann, "stale")
+    assert not deploys.risks(clone(release(ann, "by-key"), "ci"), "staging", KEY)
+    commit(ann, "readme")
+    assert not deploys.risks(ann, "staging")
+    assert deploys.risks(stale, "staging") == ["behind:shop-staging"]
+
+
+def test_revert_from_a_shallow_clone_is_no_squash_merge(ann, deploys):
+    for version in ("good", "bad", "worse"):
+        release(ann, version)
+    assert not deploys.risks(clone(ann, "first-job", "--depth=1"), key=KEY)
+    commit(bo := clone(ann, "bo"), "local")
+    git(ann, "revert", "--no-edit", "HEAD", "HEAD~1")
+    assert not deploys.risks(clone(ann, "second-job", "--depth=1"), key=KEY)
+    assert deploys.risks(bo) == ["behind:shop"]
