@@ -116,4 +116,4 @@ def remove(c: Context, name: str, inventory_: str = "", debug: bool = False) -> 
         record_change_start(f"remove the deploy key {name} for {known[name].app}")
         operations.remove_keys(session, [name])
     print_message(f"removed the deploy key {name}; the cluster's secrets need no rotation")
-    print_message(f"note: if its holder is not trusted, deploy {known[name].app} again and change its secrets")
+    print_message(f"note: if its holder is not trusted, deploy {known[name].app} with --pull and change its secrets")

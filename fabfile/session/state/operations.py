@@ -117,6 +117,8 @@ def pull_state(cluster: Cluster, first: Copy | None = None) -> list[str]:
         return []
     if backup := cache_state(cluster.state, survey.newest, survey.rejected):
         warnings.append(f"the cluster's secrets replaced those on this machine, which are saved in {display_path(backup)}")
+    if survey.rejected and (revived := sorted(survey.newest.deploy_keys.keys() - survey.rejected.deploy_keys.keys())):
+        warnings.append(f"the managers may have missed the removal of these deploy keys: {', '.join(revived)}")
     record_match(cluster, survey.newest.inventory)
     if shortage := _describe_shortage(survey.copies, survey.newest.managers):
         warnings.append(f"the cluster's state may be outdated: {shortage}")

@@ -31,6 +31,7 @@ from tests.e2e.support.backups import (
     stored_rows,
     write_project,
 )
+from tests.e2e.support.deploy_keys import Gate, add_holder
 from tests.e2e.support.lab import ROOT, Lab, eventually
 from tests.e2e.support.public_dns import dns_server
 from tests.e2e.support.repositories import Repository
@@ -149,6 +150,8 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
         blog = create_application(tmp_path / "blog", {"site": SITE})
         for app in (shop, blog):
             app.inv_ok("deploy", "--yes")
+        holders = [add_holder(shop, name, tmp_path / name) for name in ("kept", "removed")]
+        shop.inv_ok("access.remove", "removed")
         lab.run("w1", f"echo photo >{VOLUMES}/{UPLOADS}/photo")
         write_project(lab, roles=roles, backups=backups, services={"db": database, "cache": CACHE})
         lab.deploy()
@@ -217,6 +220,7 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
         assert committed <= stored_rows(lab, worker)
         assert lab.run(worker, f"cat {VOLUMES}/{UPLOADS}/photo") == "photo\n"
         assert lab.consul(manager, "kv get app/setting") == "saved\n"
+        assert [Gate(holder, manager).run("greet").returncode == 0 for holder in holders] == [True, False]
         expected = ["no backups, no DNS updates: this recovered cluster has not taken over"]
         eventually(lambda: lab.status()["problems"] == expected, describe=lambda: lab.inv("status"))
         for command in (["status"], ["doctor"], ["volume.backup", VOLUME]):

@@ -10,6 +10,7 @@ import dataclasses
 import json
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from secrets import token_hex
@@ -23,7 +24,7 @@ from ....common.paths import display_path, explain_read_error
 from ....common.refusals import Refusal
 from ....common.strict_json import JsonError, parse_json_object
 from ...facts.identity import original_id
-from ..state import REPLICATED_FILE, SECRETS_FILE, StateDirectory
+from ..state import ACCESS_FILE, PULLED_FILE, REPLICATED_FILE, SECRETS_FILE, StateDirectory
 from . import store
 from .mesh import with_new_keys
 from .serialization import parse_secrets, serialize_secrets
@@ -92,7 +93,7 @@ def import_files(
         hint = "nothing was changed; request a new export"
         raise NexusError(f"{display_path(file)}: the export is corrupt: {error.message}", hint) from None
     if new_hosts:
-        files = _as_new_incarnation(files)
+        files = _as_new_incarnation(_with_deploy_keys(files, storage))
     with state.locked():
         before = _read_files(storage, _IRREPLACEABLE_FILES)
         conflicting = {name: content for name, content in before.items() if name in files and files[name] != content}
@@ -111,6 +112,17 @@ def import_files(
         for name, content in files.items():
             write_atomically(directory / name, content)
     return backup
+
+
+def _with_deploy_keys(files: Mapping[str, bytes], storage: SecretStorage) -> Mapping[str, bytes]:
+    """Return the files with the export's deploy keys, unless this machine has seen a later version of them."""
+    exported = json.loads(files.get(REPLICATED_FILE, b"{}"))
+    history = (exported.get("version"), *exported.get("ancestors", ()))
+    with suppress(JsonError):
+        for content in _read_files(storage, (REPLICATED_FILE, PULLED_FILE)).values():
+            if parse_json_object(content).get("version") not in history:
+                return files
+    return {ACCESS_FILE: json.dumps(exported.get("records", {}).get(ACCESS_FILE, {})).encode(), **files}
 
 
 def _as_new_incarnation(files: Mapping[str, bytes]) -> dict[str, bytes]:

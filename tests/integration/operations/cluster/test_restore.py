@@ -24,6 +24,7 @@ from fabfile.session.consul_client.snapshot_format import parse_snapshot
 from fabfile.session.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP
 from fabfile.session.ssh.consul_http import HttpResponse
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.access import DeployKey, KeyList
 from nexus_agents.protocol.codec import to_data
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import Api, real_consul
@@ -234,3 +235,15 @@ def test_restore_publishes_backup_policies_and_disabling_deletes_them(hosts: Vol
     set_keys(consul, {keys.BACKUP_REPORTS.of("w1", "data"): {}, keys.REPOSITORY_LEDGERS.of("data", "nearby"): {}})
     publish_repositories(KvStore(servers), without, now=0)
     assert list(read_keys(consul)) == [keys.EPOCH]
+
+
+def test_restore_revives_no_deploy_key_that_is_removed_meanwhile(hosts, consul):
+    session = hosts.session.via([hosts.session["m1"]])
+    session.store.put(keys.DEPLOY_KEYS, KeyList(keys=(DeployKey(name="ci", app="shop", public_key="ssh-ed25519 A"),)))
+
+    def remove_key(message):
+        if message == "restoring Consul's state":  # the archive is ready
+            session.store.put(keys.DEPLOY_KEYS, KeyList())
+
+    restore_snapshot(session.reporting_to(remove_key), None, SECRETS_WITH_KEY)
+    assert not session.store.read(keys.DEPLOY_KEYS).keys
