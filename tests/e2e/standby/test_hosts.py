@@ -10,6 +10,8 @@ from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, VOLUMES, Site
 
 BOXED = {"image": DEMO_IMAGE, "port": 8081, "volumes": [{"source": "queue", "target": "/queue", "standby": True}]}
 _FILL = f"fallocate -l $(df --output=avail -B1 {DIRECTORY} | tail -n 1) {DIRECTORY}/.ballast || :"
+# Not a fixed amount: during a large write, btrfs may assign a tenth of the image to metadata, which then leaves `df`.
+_FILL_IMAGE = f"cd {DIRECTORY}/media && sync -f . && fallocate -l $(($(df --output=avail -BM . | tr -dc 0-9) - 200))M larger"
 _SMALL_DISK = (
     "{ command -v mkfs.ext4 || { apt-get update && apt-get install -y e2fsprogs; }; } && truncate -s 1200M /var/lib/disk"
     f" && mkfs.ext4 -q -m 0 -T largefile /var/lib/disk && mkdir {DIRECTORY} && mount -o loop /var/lib/disk {DIRECTORY}"
@@ -40,8 +42,10 @@ def test_full_disks_stop_no_service_and_are_reported(site: Site) -> None:
         lab.run(active, f"head -c 400M /dev/urandom >{DIRECTORY}/media/large")
         eventually(lambda: "its disk is full" in (site.standby()["problem"] or ""), SECONDS, site.standby)
         uploads.wait_for_more()
-        lab.run(active, f"head -c 350M /dev/urandom >{DIRECTORY}/media/larger")
+        print(lab.run(active, f"btrfs filesystem usage {DIRECTORY}/media"))
+        lab.run(active, _FILL_IMAGE)
         eventually(lambda: "almost full" in (site.standby()["problem"] or ""), SECONDS, site.standby)
+        uploads.wait_for_more()
         lab.run(active, f"rm {DIRECTORY}/media/large {DIRECTORY}/media/larger {DIRECTORY}/.ballast")
         lab.run(standby, f"rm {DIRECTORY}/.standby/default/mnt/ballast {DIRECTORY}/.ballast")
         lab.wait_healthy(SECONDS)
