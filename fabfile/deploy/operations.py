@@ -14,7 +14,7 @@ from invoke.exceptions import Exit
 
 from nexus_agents.protocol.applications import DEFAULT_APP
 
-from ..common.errors import InputError, OutdatedPlanError, RefusedError
+from ..common.errors import InputError, MultipleErrors, OutdatedPlanError, RefusedError
 from ..common.formatting import pluralize
 from ..common.refusals import Refusal
 from ..config.model.application import with_application
@@ -151,9 +151,12 @@ def _require_secrets(session: Session, services: Services) -> None:
         if session.cluster.is_lab and known_hosts and not known_hosts.exists():  # lab.up writes it, and the demo's secret
             raise InputError(error.problems, "start the lab first: inv lab.up") from error
         has_pulled = any(any(state.parent.glob(f"*/{name}")) for name in (REPLICATED_FILE, PULLED_FILE))
-        may_be_renamed = has_pulled and read_cached_state(state) is None
-        if may_be_renamed:  # after a change of `cluster`, every secret seems to be unset
-            check_identity(session.cluster, session.probe(session.managers)[0])
+        if read_cached_state(state) is None:
+            facts, errors = session.probe(session.managers)
+            if errors and not facts:  # the managers may well have the secrets
+                raise MultipleErrors(errors) from error
+            if has_pulled:  # after a change of `cluster`, every secret seems to be unset
+                check_identity(session.cluster, facts)
         raise
 
 

@@ -22,7 +22,7 @@ from .audit_hooks import set_audited_cluster
 from .names import require_app_of_key
 from .output import print_warnings
 
-_KEY_COMMANDS = "deploy, plan, status, logs, requests, events, service.list, service.restart and service.rollback"
+_KEY_COMMANDS = "trust, deploy, plan, status, logs, requests, events, service.list, service.restart and service.rollback"
 
 
 def load_inventory(path: str | None, warn: bool = True, *, accepts_key: bool = False) -> Cluster:

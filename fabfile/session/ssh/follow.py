@@ -13,7 +13,7 @@ from queue import Empty, Queue
 from threading import Thread
 from typing import Protocol
 
-from ...common.errors import HostError
+from ...common.errors import HostError, LoginDeniedError
 from .execute import CommandResult
 from .fleet import for_each_host
 from .remote import Remote
@@ -99,6 +99,8 @@ def follow_in_order[T: Timed](
                 if (result := read(remote, events.put)).connection_lost:
                     raise HostError(name, "the connection was lost; following resumes when the host is back")
             except HostError as error:
+                if isinstance(error, LoginDeniedError) and remote.cluster.deploy_key:  # it has been removed
+                    raise
                 if not is_lost:
                     events.put(error)
                 is_lost = True

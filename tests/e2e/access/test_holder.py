@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import yaml
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from nexus_agents.protocol.access import ACCOUNT, AUTHORIZED_KEYS
@@ -102,6 +103,20 @@ def test_refusal_names_each_change_that_needs_an_operator(holder: Repository, se
     assert "an operator is needed to add the service shop_more" in holder.refusal("deploy", "--yes")
     holder.git("reset", "-q", "--hard", "HEAD~2")
     assert published(services_lab) == before
+
+
+def test_holder_pins_the_hosts_in_a_fresh_clone(holder, services_lab, tmp_path):
+    clone = holder.clone(tmp_path / "shop")
+    hosts = {**yaml.safe_load(services_lab.inventory.read_text()), "defaults": {"user": "root"}}
+    services = {name: value for name, value in shop_definition().items() if name != "cluster"}
+    clone.commit({"hosts.yml": hosts, "services.yml": services})
+    (holder.home / ".ssh/known_hosts").unlink()
+    refusal = clone.refusal("deploy", "--yes")
+    assert ("trust" in refusal, "TOKEN" in refusal) == (True, False)
+    clone.inv_ok("trust", "--yes", "--hosts", "m1", "--fingerprint", fingerprint(services_lab, "m1"))
+    fingerprints = ",".join(fingerprint(services_lab, host) for host in hosts["hosts"])
+    clone.inv_ok("trust", "--yes", "--fingerprint", fingerprints)
+    assert "Application shop is healthy" in clone.inv_ok("status")
 
 
 def test_key_works_without_a_manager_and_its_removal_reaches_that_host(

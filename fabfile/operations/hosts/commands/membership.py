@@ -6,6 +6,7 @@ import dataclasses
 import os
 import sys
 from collections.abc import Mapping
+from itertools import cycle
 from pathlib import Path
 
 from invoke.context import Context
@@ -61,7 +62,7 @@ _REMOVE_HELP = {"name": "the host's name in hosts.yml", "dry_run": "show what wo
 @command(
     help={
         "replace": "replace the pinned key, after the host was reinstalled",
-        "fingerprint": "pin only the key with this fingerprint (SHA256:…)",
+        "fingerprint": "pin only keys with these fingerprints (SHA256:…), one per host, comma-separated",
     }
 )
 def trust(
@@ -74,11 +75,15 @@ def trust(
     debug: bool = False,
 ) -> None:
     """Show the hosts' SSH key fingerprints and pin them in known_hosts when confirmed. Continues if a host fails."""
-    cluster = find_entry_points(inventory_, os.environ, Path.cwd()) or load_inventory(inventory_)
+    cluster = find_entry_points(inventory_, os.environ, Path.cwd()) or load_inventory(inventory_, accepts_key=True)
+    selected, expected = select_hosts(cluster, hosts), parse_comma_list("--fingerprint", fingerprint) or ("",)
+    if len(expected) not in (1, len(selected)):
+        names = ", ".join(host.name for host in selected)
+        raise InputError([f"--fingerprint: needs one value per host, in this order: {names}"], "or select one with --hosts")
     failed: list[str] = []
-    for host in select_hosts(cluster, hosts):
+    for host, own in zip(selected, cycle(expected), strict=False):
         try:
-            trust_host(cluster, host, fingerprint=fingerprint, yes=yes, replace=replace)
+            trust_host(cluster, host, fingerprint=own, yes=yes, replace=replace)
         except (HostError, RefusedError) as error:
             print_errors(error)
             failed.append(host.name)

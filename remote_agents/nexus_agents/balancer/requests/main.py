@@ -42,6 +42,9 @@ def answer(query: RequestQuery, log: Path, routes: Sequence[Route]) -> Iterator[
 def main() -> int:
     """Answer the query, and return the exit code."""
     query, settings = decode(RequestQuery, sys.stdin.buffer.readline()), json.loads(_SETTINGS.read_bytes())
+    if query.is_exact and not settings.get("hold"):  # an empty answer would suggest that there were no requests
+        sys.stderr.write("this Caddy is too old to log the service of a request, so only an operator can list them\n")
+        return 1
     last = LastGoodInput(Path(settings["state"])).load()
     for batch in answer(query, Path(settings["access_log"]), order_routes(validate_routes(last.routes if last else ())[0])):
         sys.stdout.writelines(json.dumps(row) + "\n" for row in batch)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import gzip
+import io
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from nexus_agents.balancer.caddy.config import validate_routes
-from nexus_agents.balancer.requests import selection
+from nexus_agents.balancer.requests import main, selection
 from nexus_agents.balancer.requests.main import answer
+from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.requests import RequestQuery
 from tests.support.caddy.access_log import log_line
 from tests.support.caddy.config_reader import route
@@ -82,3 +84,11 @@ def test_exact_query_assigns_no_line_by_todays_routes(tmp_path: Path) -> None:
     for is_exact, times in ((False, [1, 2]), (True, [1])):
         [found] = answer(RequestQuery(services=("web",), is_exact=is_exact), log, validate_routes([route()])[0])
         assert [request.at for request in found] == times
+
+
+def test_deploy_key_is_told_that_an_old_caddy_cannot_answer(tmp_path, monkeypatch, capsys):
+    (settings := tmp_path / "balancer.json").write_text('{"hold": false}')
+    monkeypatch.setattr(main, "_SETTINGS", settings)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(encode(RequestQuery(is_exact=True)))))
+    assert main.main() == 1
+    assert "only an operator" in capsys.readouterr().err

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import HostError
+from fabfile.common.errors import HostError, LoginDeniedError
 from fabfile.session.ssh import journal
 from fabfile.session.ssh.execute import CommandResult
 from fabfile.session.ssh.follow import HostReconnected
@@ -81,3 +81,10 @@ def test_host_without_the_unit_is_queried_again() -> None:
     host = FakeJournalHost("w1", 1, [(0, no_unit), (1, BAD_PATTERN)])
     assert len(follow(host)) == 2
     assert all(position.startswith("--since=-") for position in host.positions)
+
+
+def test_following_ends_when_the_deploy_key_is_removed():
+    denied = LoginDeniedError("w1", "denied access")
+    host = FakeJournalHost("w1", 0, [(0, CONNECTION_LOST), (0, denied)])
+    host.cluster = SimpleNamespace(deploy_key="ci")
+    assert follow(host)[-1] is denied
