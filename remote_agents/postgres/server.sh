@@ -42,11 +42,11 @@ write_file() {
   sync "${1%/*}"
 }
 
-# Run the SQL on stdin, one statement per line, in the stopped data directory $1. This needs no role and logs no password.
+# Run the SQL on stdin, one statement per line, in the stopped data directory $1. This needs no role and records no password.
 offline_sql() {
   postgres --single -D "$1" "${options[@]}" -c exit_on_error=on -c log_min_error_statement=panic -c log_statement=none \
     -c log_min_duration_statement=-1 -c log_checkpoints=off -c default_transaction_read_only=off \
-    -c synchronous_standby_names= "${@:2}" template1
+    -c synchronous_standby_names= -c pg_stat_statements.track=none "${@:2}" template1
 }
 
 offline_is_true() {

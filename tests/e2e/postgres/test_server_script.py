@@ -65,6 +65,15 @@ def test_update_adds_the_statistics_once_and_keeps_other_libraries(shell: Shell)
     assert output.split() == ["auto_explain", "off", *updated, *updated, "pg_prewarm,pg_stat_statements", "off"]
 
 
+def test_statistics_have_no_password_if_the_libraries_are_a_parameter(shell):
+    output = shell("""
+        export NEXUS_PG_RECIPE=5 NEXUS_PG_SET_shared_preload_libraries=auto_explain
+        serve
+        sql -c 'CREATE EXTENSION pg_stat_statements' -c "SELECT count(*) FROM pg_stat_statements WHERE query ~ 'PASSWORD'"
+    """)
+    assert output.split() == ["0"]
+
+
 def test_data_from_another_c_library_is_not_adopted(shell: Shell) -> None:
     output = shell("""
         start sh /official.sh
