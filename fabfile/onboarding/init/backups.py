@@ -2,98 +2,15 @@
 
 from __future__ import annotations
 
-import posixpath
-import re
-from collections.abc import Iterator
-from contextlib import suppress
-
-from ...common.errors import InputError
-from ...config.model.service import Service, Services
-from ...config.services.keys.image import database_data_directory
 from ..importers.model import ProjectDraft
 from ..importers.mounts import set_mount_keys
-from .code import DJANGO_SETTINGS
 from .databases import POSTGRES, REDIS, database_of_image
 from .model import Application
 from .repository import Repository
-from .storage import DATA_DIRECTORY, UPLOAD_PATH, find_sqlite_files
+from .volume_contents import is_upload_volume
 
 LOCAL_KEEP = "3d"  # covers a weekend; not longer, because each hourly dump can take its full size in the repository
-_DATABASE_SETTING = re.compile(r"(?i)(?<![a-z])(db|database|sqlite)(?![a-z])")
-# These modes, replicators and libraries allow only one process.
-_EXCLUSIVE_SQLITE = r"(?i)locking_mode\W{1,5}exclusive|nolock=|vfs=unix-(none|excl)|litestream|litefs|\bsql\.js\b"
 _REDIS_COMMENT = "not backed up; set backup: {every: 1d, keep: 14d} on the volume (a short stop), or false for a cache"
-
-
-def is_upload_volume(volume: str, services: Services, repository: Repository, app: Application) -> bool:
-    """Return whether every service that writes to a volume mounts it as a directory of uploads, without a database file."""
-    mounts = [(service, mount) for service in services for mount in service.volumes if mount.source == volume]
-    for service, mount in [(service, mount) for service, mount in mounts if not mount.read_only] or mounts:
-        # The generated settings store uploads in /data/media.
-        is_media_root = mount.target == DATA_DIRECTORY and DJANGO_SETTINGS in app.files
-        if database_data_directory(service.image or "") or not (is_media_root or UPLOAD_PATH.search(mount.target)):
-            return False
-        if any(_is_below(path, mount.target) for path in _database_paths(service, repository)):
-            return False
-    return True
-
-
-def is_sqlite_volume(volume: str, services: Services, repository: Repository, app: Application) -> bool:
-    """Return whether a volume has an SQLite database, and no other kind that the code or the settings name."""
-    found = False
-    for service in services:
-        for mount in (mount for mount in service.volumes if mount.source == volume and not mount.read_only):
-            code = _build_context(service, repository)
-            in_code = find_sqlite_files(code, "/", "") if code else []
-            settings = _list_settings(service)
-            own = [service.image or "", *settings, *_read_build_files(service, code)]
-            if database_data_directory(service.image or "") or re.search(_EXCLUSIVE_SQLITE, "\n".join(own)):
-                return False
-            if code and next(code.search(_EXCLUSIVE_SQLITE), None):
-                return False
-            others = (text for text in settings if f"{mount.target}/" in text and not _DATABASE_SETTING.search(text))
-            if not all(map(UPLOAD_PATH.search, others)):  # such as a queue, or a file that each process rewrites
-                return False
-            paths = [path for path in _database_paths(service, repository) if _is_below(path, mount.target)]
-            # Other embedded databases also use the suffix .db, and allow only one process.
-            if not all("sqlite" in path.lower() or (in_code and path.strip("\"',]").endswith(".db")) for path in paths):
-                return False
-            found |= bool(paths) or (mount.target == DATA_DIRECTORY and "sqlite" in app.files.get(DJANGO_SETTINGS, ""))
-    return found
-
-
-def _list_settings(service: Service) -> list[str]:
-    return [*map("=".join, service.env.items()), *(service.command or ())]
-
-
-def _read_build_files(service: Service, code: Repository | None) -> Iterator[str]:
-    if code and service.image_build:
-        for name in (service.image_build.dockerfile, "package.json"):
-            with suppress(OSError, InputError):
-                yield code.read(name)
-
-
-def _is_below(path: str, target: str) -> bool:
-    """A database path can be relative, so this compares only the last component of the mount's target."""
-    return posixpath.basename(target) in re.split(r"[^\w.-]", path)
-
-
-def _build_context(service: Service, repository: Repository) -> Repository | None:
-    if build := service.image_build:
-        with suppress(OSError, InputError):  # the conversion reports a missing or refused context
-            repository.files.check_path(build.context)
-            return Repository(repository.directory / build.context, {})
-    return None
-
-
-def _database_paths(service: Service, repository: Repository) -> Iterator[str]:
-    """Yield the settings and the paths in the code that may locate a database file."""
-    settings = _list_settings(service)
-    if (build := service.image_build) and (code := _build_context(service, repository)):
-        with suppress(OSError, InputError):
-            yield from (data.path for data in find_sqlite_files(code, "/", ""))
-            settings += code.read(build.dockerfile).split()
-    yield from (text for text in settings if _DATABASE_SETTING.search(text) and not re.search(r"://[^/]", text))
 
 
 def schedule_backups(

@@ -27,7 +27,7 @@ _UPLOADS = (
     rf"""({_PARTS})["'`]([\w./-]*(?i:upload|media|file|image|photo|avatar|attachment)[\w./-]*)["'`]"""
 )
 _NAMED_UPLOADS = r"""(?:\bdirectory *[:=]|\bcb\(null,) *()["']([\w./-]*uploads?/?)["']"""
-_USES_SQLITE = r"""["'`](?:sqlite[\w+]*:|better-sqlite3["']|[\w./-]+/(?:go-)?sqlite3?")|\bsqlite3\.(?:connect|Database)\("""
+USES_SQLITE = r"""["'`](?:sqlite[\w+]*:|better-sqlite3["']|[\w./-]+/(?:go-)?sqlite3?")|\bsqlite3\.(?:connect|Database)\("""
 _ACCEPTS_UPLOADS = (
     r"\bmulter\.diskStorage|secure_filename\(|models\.(File|Image)Field\(|SaveUploadedFile\("
     r"|\.save\(\w*path\b|\bmulter\(\{\s*dest"
@@ -70,7 +70,7 @@ def find_sqlite_files(repository: Repository, working_directory: str, command: s
         is_shared = is_system or f"{working_directory}/".startswith(f"{parent.rstrip('/')}/")
         has_files = bool(local_parent) and _has_other_files(repository, local_parent)
         found.setdefault(path, DataPath(path, local, source, "" if is_shared or has_files else parent))
-    users = (source for source, match in repository.search(_USES_SQLITE) if ":memory:" not in match.string)
+    users = (source for source, match in repository.search(USES_SQLITE) if ":memory:" not in match.string)
     return list(found.values()) or [DataPath("", "", source, "") for source in islice(users, 1)]
 
 

@@ -8,10 +8,10 @@ from nexus_agents.protocol.spec import writes_data
 
 from ..importers.model import ProjectDraft
 from ..importers.mounts import set_mount_keys
-from .backups import is_sqlite_volume, is_upload_volume
 from .databases import REDIS, database_of_image
 from .model import Application
 from .repository import Repository
+from .volume_contents import is_sqlite_volume, is_upload_volume
 
 _SCHEDULER = re.compile(
     r"(?<![a-z])((celery)?beat|(rq)?scheduler|clock(work)?|supercronic|crond?|schedule:work)(?![a-z])|\bcelery\b.* -B\b"

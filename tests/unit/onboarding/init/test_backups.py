@@ -29,6 +29,11 @@ def compose(web: str, others: str = "", top: str = "") -> dict[str, str]:
     return {"compose.yml": text, "Dockerfile": DOCKERFILE}
 
 
+def sqlite_app(code, instruction=""):
+    files = {"app.py": f"sqlite3.connect('/data/app.db')\n{code}", "Dockerfile": f"{DOCKERFILE}{instruction}\n"}
+    return compose("volumes: ['a:/data']") | files
+
+
 def schedule(directory: Path, files: dict[str, str], **options: Any) -> tuple[Application, dict[str, str]]:
     """Return the application, and the method of each volume with a `backup` setting."""
     app, _ = describe(directory, files, **{"can_back_up": True, **options})
@@ -150,6 +155,19 @@ def test_limit_of_a_dump_command_is_stated(tmp_path: Path, driver: str, has_limi
         (CASES["SQLite in a variable"][0] | {"Dockerfile": f"{DOCKERFILE}CMD litestream replicate -exec app"}, []),
         (CASES["SQLite in a variable"][0] | {"package.json": '{"dependencies": {"sql.js": "1"}}'}, []),
         (compose("volumes: ['a:/data', 'b:/index'], environment: {URL: 'sqlite:////data/a'}"), []),
+        (sqlite_app(""), ["web"]),
+        (sqlite_app("MEDIA = '/data/uploads'", "RUN mkdir /data"), ["web"]),
+        (sqlite_app("json.dump(state, open('/data/state.json', 'w'))"), []),
+        (sqlite_app("plyvel.DB(join(root, 'queue'))"), []),
+        (sqlite_app("", "ENV A=1 \\\n  STATE=/data/state.json"), []),
+        (sqlite_app("", "ENV INDEX_DIR=/data"), []),
+        (compose("volumes: ['a:/data']") | {"app.js": "new Store({filename: '/data/users.db'}) // not SQLite"}, []),
+        (compose("volumes: ['a:/app/data', 'b:/index/data'], environment: {DB: /app/data/a.sqlite}"), []),
+        (compose("volumes: ['a:/data'], environment: {DB: 'file:/data/a.sqlite?_locking=EXCLUSIVE'}"), []),
+        (
+            {"compose.yml": "services: {web: {image: a, ports: ['80:80'], volumes: ['a:/data'], command: /data/a.sqlite}}"},
+            [],
+        ),
         (compose(PICS, "cache: {image: redis}"), []),
         (compose("volumes: ['pics:/app/uploads', 'a:/data']", DB), []),
     ],
