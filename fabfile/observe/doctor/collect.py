@@ -78,7 +78,7 @@ def collect_diagnostics(session: Session, files: OperatorFiles, *, in_turn: bool
 
     `in_turn` is as in `start_probes`.
     """
-    cluster = session.cluster
+    cluster, started = session.cluster, time.time()
     facts, probe_errors = session.probe()
     health = cluster_health_from_facts(session, facts, probe_errors)
     results, query_errors = for_each_host(
@@ -125,6 +125,7 @@ def collect_diagnostics(session: Session, files: OperatorFiles, *, in_turn: bool
         mesh_keys=_current_mesh_keys(secrets, facts),
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},
+        duration=time.time() - started,
         outages=predict_outages(health.consul.services_health.workload, health.gaps),
         disposable_volumes={name for s in services for name, policy in s.volume_backups.items() if policy is None},
     )

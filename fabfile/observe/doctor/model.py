@@ -67,6 +67,7 @@ class Diagnostics:
 
     Attributes:
         now: The operator's clock, in Unix seconds.
+        duration: The seconds that the collection took. It ended at `now`, and read Consul at its start.
         facts: By host name, like `vitals` and `clocks`.
         vitals_errors: Why a host that is reachable over SSH returned no vitals, by host name.
         failed_verifications: The problems that the probes of `inv verify` found.
@@ -110,6 +111,7 @@ class Diagnostics:
     mesh_keys: Mapping[str, str] = field(default_factory=dict)
     links: tuple[Link, ...] = ()
     link_errors: Mapping[str, str] = field(default_factory=dict)
+    duration: float = 0.0
     outages: Mapping[str, Outage] = field(default_factory=dict)
     disposable_volumes: Collection[str] = ()
     altered_service_files: Mapping[str, Collection[str]] = field(default_factory=dict)

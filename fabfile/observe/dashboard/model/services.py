@@ -92,8 +92,6 @@ def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
         _with_overrides(_database_row(db) if db else _service_row(s, specs.get(s.name), traffic.get(s.name), dead), s)
         for s, db in listed
     ]
-    if evaluated.services_at is not None:
-        managed = [replace(row, level="off", state=ServiceState.UNKNOWN, count="–", places=(), notes=()) for row in managed]
     if any(s.app != DEFAULT_APP for s in evaluated.services.services):
         labeled = (replace(row, app=s.app) for row, (s, _) in zip(managed, listed, strict=True))
         managed = sorted(labeled, key=lambda row: row.app)
@@ -101,6 +99,9 @@ def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
         ServiceRow(name, "ok" if passing >= count else "bad", ServiceState.UNMANAGED, f"{passing} of {count}")
         for name, (passing, count) in sorted(evaluated.status.unmanaged_services.items())
     ]
+    if evaluated.services_at is not None:
+        managed = [replace(row, level="off", state=ServiceState.UNKNOWN, count="–", places=(), notes=()) for row in managed]
+        unmanaged = [replace(row, level="off", count="–") for row in unmanaged]
     return tuple(sorted([*managed, *unmanaged], key=lambda row: row.level not in ("bad", "warn")))
 
 

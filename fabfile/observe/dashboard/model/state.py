@@ -104,8 +104,9 @@ class DashboardState:
             services = self.status.services_health
             services = replace(services, member_statuses=self.member_statuses or services.member_statuses)
             return replace(self.status, services_health=services)
-        is_checked = self.diagnostics and max(self.status_at, now - _STATUS_MAX_AGE) < self.diagnostics.now
-        return self.diagnostics.health.consul if self.diagnostics and is_checked else ConsulStatus()
+        if (check := self.diagnostics) and max(self.status_at, now - _STATUS_MAX_AGE) < check.now - check.duration:
+            return check.health.consul
+        return ConsulStatus()
 
     @property
     def known_services(self) -> ServicesHealth:

@@ -101,6 +101,21 @@ def test_unresponsive_consul_is_not_shown_as_healthy() -> None:
     assert build_page(replace(unresponsive, status_at=NOW - 1), NOW).headline == "Healthy"
 
 
+def test_check_that_began_before_the_loss_of_the_managers_proves_no_health():
+    healthy = six_hosts(NOW)
+    check = replace(healthy.diagnostics, now=NOW - 2, duration=45)
+    lost = replace(healthy, status=ConsulStatus(), status_at=NOW - 40, services_at=NOW - 40, diagnostics=check)
+    rows = build_page(replace(lost, services=healthy.status.services_health), NOW).services
+    assert {row.level for row in rows} == {"off"}
+
+
+def test_unmanaged_service_is_not_green_without_a_quorum():
+    healthy = six_hosts(NOW)
+    status = replace(healthy.status, leader=None, unmanaged_services={"legacy": (1, 1)})
+    rows = build_page(replace(healthy, status=status, services_at=NOW - 40), NOW).services
+    assert [row.level for row in rows if row.name == "legacy"] == ["off"]
+
+
 def test_quorum_figure_shows_the_failure_tolerance() -> None:
     assert {f.name: (f.value, f.note) for f in page("thirty").figures}["quorum"] == (
         "5 of 5",
