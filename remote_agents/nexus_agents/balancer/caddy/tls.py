@@ -57,7 +57,8 @@ def tls_app(domains: list[str], custom: Mapping[str, Json], asked: Collection[st
     policies = [policy for policy in policies if policy["subjects"]]
     managed = sorted(d for policy in policies if "on_demand" not in policy for d in policy["subjects"])
     if CATCH_ALL in asked:
-        policies += [] if custom_ca else [{"subjects": _PRIVATE_WILDCARDS, **_INTERNAL, "on_demand": True}]
+        rest = [name for name in _PRIVATE_WILDCARDS if name not in (*wildcards, *named)]  # Caddy rejects a duplicate
+        policies += [] if custom_ca else [{"subjects": rest, **_INTERNAL, "on_demand": True}]
         policies.append({**(_INTERNAL if CATCH_ALL in private else acme), "on_demand": True})
     files = sorted({c["certificate"]: c for c in custom.values()}.items())
     custom_files = {"load_files": [certificate for _, certificate in files]} if files else {}

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from nexus_agents.balancer.caddy.config import build_validation_config, with_id
 from nexus_agents.balancer.caddy.proxy import DEFAULT_HEADERS, request_id_route
-from nexus_agents.balancer.caddy.tls import is_private
+from nexus_agents.balancer.caddy.tls import is_private, tls_app
 from nexus_agents.balancer.upstream_dns import upstream_name
 from tests.support.caddy.config_reader import handlers, make_config, resolve_request, route, route_for
 
@@ -125,6 +125,12 @@ def test_custom_acme_ca_signs_private_names_but_not_ip_addresses(domain: str, si
     acme = {"ca": "https://ca.test/acme/directory"}
     [policy] = make_config(route(domain=domain), acme=acme)["apps"]["tls"]["automation"]["policies"]
     assert policy["issuers"] == [{"module": "acme", **acme} if signs else {"module": "internal"}]
+
+
+@pytest.mark.parametrize("asked", [{"*"}, {"*", "*.home.arpa"}])
+def test_no_name_has_two_policies(asked):
+    policies = tls_app(["*.home.arpa"], {}, asked, {})["automation"]["policies"]
+    assert [name for policy in policies for name in policy.get("subjects", ())].count("*.home.arpa") == 1
 
 
 def test_on_demand_policy_excludes_ip_addresses() -> None:
