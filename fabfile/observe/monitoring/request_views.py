@@ -37,7 +37,8 @@ class InstanceNames:
 def request_line(request: LoggedRequest, instance: str) -> str:
     """Return the request as one line for a terminal."""
     handler = "@".join(filter(None, (request.service, instance))) or "-"
-    start = f"{format_local_time(request.at)}  {request.status or '-':<3} {format_milliseconds(request.seconds * 1000):>7}"
+    duration = format_milliseconds(request.seconds * 1000) if request.seconds else "aborted"  # Caddy then logs none
+    start = f"{format_local_time(request.at)}  {request.status or '-':<3} {duration:>7}"
     parts = (start, f"{request.method} {request.host}{request.path}", request.client, handler, request.id or "-")
     return sanitize_line("  ".join(parts))
 

@@ -44,3 +44,7 @@ def test_summaries_of_all_balancers_are_merged_before_they_are_ranked() -> None:
     top = top_paths([summary("/a", 1, 1, 3.0, 3.0), summary("/b", 2, 0, 4.0, 2.5), summary("/a", 9, 2, 1.0, 0.5)])
     assert top["slowest"] == [summary("/b", 2, 0, 4.0, 2.5), summary("/a", 10, 3, 4.0, 3.0)]
     assert top["failing"] == [summary("/a", 10, 3, 4.0, 3.0)]
+
+
+def test_broken_response_is_not_shown_as_fast():
+    assert "200 aborted" in request_line(LoggedRequest(1.0, 200, 0.0, "GET", "web.test", "/", "", "web", "", ""), "")

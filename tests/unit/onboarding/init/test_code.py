@@ -12,6 +12,7 @@ import pytest
 
 from fabfile.common.dockerfile import parse_dockerfile
 from fabfile.common.errors import InputError
+from fabfile.session.ssh.log_levels import named_priority
 from tests.unit.onboarding.init.test_application import describe, image_lacks
 
 PLAIN = {"Dockerfile": 'FROM python:3.13-slim\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["python", "server.py"]\n'}
@@ -121,6 +122,9 @@ def test_django_settings_replace_those_for_development(
     settings = runpy.run_path(str(tmp_path / "settings.py"))
     assert (settings["DEBUG"], settings["SECRET_KEY"], settings["ALLOWED_HOSTS"]) == (False, "random", ["example.org"])
     assert expected.items() <= settings["DATABASES"]["default"].items()
+    log = settings["LOGGING"]
+    line = log["formatters"][log["handlers"]["console"]["formatter"]]["format"]
+    assert named_priority(line % {"levelname": "ERROR", "name": "shop", "message": "no payment"}) == named_priority("ERROR")
     assert services["web"]["release"][:3] == ["python", "manage.py", "migrate"]
     assert services["web"]["env"]["FORWARDED_ALLOW_IPS"] == "*"
 
