@@ -113,7 +113,8 @@ def _build_cluster(project: Cluster, entry: Host, greeting: Greeting, state_root
     try:
         if not all(map(_NAME.fullmatch, (outline.name, *outline.hosts))):
             raise Invalid("a name is invalid")
-        hosts = tuple(reach(name, outlined) for name, outlined in outline.hosts.items())
+        names = dict.fromkeys((*(host.name for host in project.hosts), *outline.hosts))  # in the order of hosts.yml
+        hosts = tuple(reach(name, outline.hosts[name]) for name in names if name in outline.hosts)
     except Invalid as error:
         raise HostError(entry.name, f"the cluster's inventory is invalid: {error}", "upgrade Nexus Ops") from None
     state = state_root / f"{outline.name}.deploy-key"  # apart from an operator's, which may have secrets
