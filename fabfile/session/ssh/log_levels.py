@@ -13,7 +13,9 @@ _LEVELS = {
     3: (
         "error|err|severe",
         "50",
-        r"Traceback \(most recent|(?:Uncaught )?[\w.:]*(?:Error|Exception)(?:: | \(|$)|error: |fail: ",
+        r'Traceback \(most recent| +File "[^"]+", line \d|error: |fail: '
+        # Docker prints the excluded line whenever a unit removes a container that does not exist.
+        r"|(?!Error: No such container: nexus-)(?:Uncaught )?[\w.:]*(?:Error|Exception)(?:: | \(|$)",
     ),
     4: ("warning|warn|wrn", "40", r"PHP Warning|warn(?:ing)?: "),
     5: ("notice", "", ""),

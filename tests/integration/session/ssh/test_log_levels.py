@@ -23,6 +23,8 @@ LINES = {
     '{"level":50,"time":1}': "err",
     "\x1b[31mERROR\x1b[0m boom": "err",
     "Traceback (most recent call last):": "err",
+    '  File "/app/views.py", line 12, in boom': "err",
+    "Error: No such container: nexus-svc-web.2": "debug",
     "django.db.utils.OperationalError: database is locked": "err",
     "panic: runtime error": "crit",
     "2027-01-08 12:00:01.123 UTC [77] FATAL:  password authentication failed": "crit",
