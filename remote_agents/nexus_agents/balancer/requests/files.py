@@ -15,7 +15,7 @@ from ...common import runtime
 
 TIME = re.compile(rb'"ts":([0-9.]+)')
 _CHUNK_BYTES = 1 << 20
-_MAX_DISORDER = 5.0  # seconds; concurrent requests take their times before they get their turn to write
+MAX_DISORDER = 5.0  # seconds; concurrent requests take their times before they get their turn to write
 _POLL_INTERVAL = 0.2  # seconds
 
 
@@ -28,7 +28,7 @@ def list_logs(current: Path, since: float) -> list[Path]:
     recent = []
     for path in (current, *(rotated[name] for name in sorted(rotated, reverse=True))):
         with suppress(FileNotFoundError):
-            recent += [path] if path.stat().st_mtime >= since - _MAX_DISORDER else []
+            recent += [path] if path.stat().st_mtime >= since - MAX_DISORDER else []
     return recent
 
 
@@ -75,5 +75,5 @@ def _seek_time(file: BinaryIO, at: float) -> None:
         file.seek(middle := (low + high) // 2)
         start = middle + len(file.readline())
         found = TIME.search(file.readline())
-        low, high = (start, high) if found and float(found[1]) < at - _MAX_DISORDER else (low, middle)
+        low, high = (start, high) if found and float(found[1]) < at - MAX_DISORDER else (low, middle)
     file.seek(low)

@@ -14,7 +14,7 @@ from functools import lru_cache
 from ...protocol.requests import LoggedRequest, PathSummary, RequestQuery
 from ..routes import HEALTH_PATH, Route
 from ..traffic import match_service
-from .files import TIME
+from .files import MAX_DISORDER, TIME
 
 _TEXT = rb'[^"\\]*(?:\\.[^"\\]*)*'
 _REQUEST = re.compile(rb'"method":"([^"]*)","host":"(' + _TEXT + rb')","uri":"([^"?\\]*(?:\\.[^"?\\]*)*)')
@@ -25,14 +25,12 @@ _DURATION, _SERVICE = b',"duration":', b',"service":"'
 _ADDRESS = re.compile(rb',"(?:instance|upstream)":"([0-9.]+)')
 _ID = re.compile(rb'(?:,"uuid":|"X-Request-Id":\[)"(' + _TEXT + b")")
 # Numbers, UUIDs, digests and tokens, which would give each request a path of its own.
-_VARIABLE_SEGMENT = re.compile(rb"/(?:[0-9]+|(?=[\w-]*[0-9])[\w-]{16,})(?=[/.]|$)")
+_VARIABLE_SEGMENT = re.compile(rb"/(?:[0-9]+|(?=[\w-]{16})(?=[\w-]*[0-9])[\w-]+)(?![^/.])")
 _MAX_TEXT_BYTES = 500
 _MAX_PATHS = 10_000
 _UPGRADED, _NOT_FOUND = 101, 404
 
-Found = tuple[
-    bytes, float, int, float, bytes, "re.Match[bytes]"
-]  # the line, its time, status, duration, service and request
+Found = tuple[bytes, int, float, bytes, "re.Match[bytes]"]  # the line, its status, duration, service and request
 
 
 def select(lines: Iterable[bytes], query: RequestQuery, since: float, routes: Sequence[Route]) -> Iterator[Found]:
@@ -47,7 +45,7 @@ def select(lines: Iterable[bytes], query: RequestQuery, since: float, routes: Se
     def routed(host: bytes, path: bytes, has_tls: bool) -> bytes:
         return (match_service(routes, _decode(host), _decode(path), has_tls) or "").encode()
 
-    health_path, slower_than = HEALTH_PATH.encode(), query.slower_than
+    health_path, slower_than, may_be_old = HEALTH_PATH.encode(), query.slower_than, True
     for line in lines:
         end = line.rfind(_DURATION)
         if not (response := _RESPONSE.match(line, end + len(_DURATION))) or not response[2].startswith(statuses):
@@ -55,23 +53,27 @@ def select(lines: Iterable[bytes], query: RequestQuery, since: float, routes: Se
         status, seconds = int(response[2]), float(response[1])
         if slower_than and (seconds <= slower_than or status == _UPGRADED):  # a WebSocket lasts as long as its visit
             continue
-        if not ((time := TIME.search(line)) and (at := float(time[1])) > since and (request := _REQUEST.search(line))):
+        if may_be_old:  # the lines are nearly in order, so most times need not be parsed
+            if (at := _time_of(line)) <= since:
+                continue
+            may_be_old = at <= since + MAX_DISORDER
+        if not (request := _REQUEST.search(line)):
             continue
         if (start := line.rfind(_SERVICE, end)) >= 0:
             service = line[start + len(_SERVICE) :].partition(b'"')[0]
         else:
             service = b"" if query.is_exact else routed(request[2], request[3], b'},"tls":{' in line)
         if (not services or service in services) and request[3] != health_path:
-            yield line, at, status, seconds, service, request
+            yield line, status, seconds, service, request
 
 
 def describe(found: Found) -> LoggedRequest:
     """Return the fields that may be shown. The query string and the headers can contain credentials."""
-    line, at, status, seconds, service, request = found
+    line, status, seconds, service, request = found
     response = line[line.rfind(_DURATION) :]
     address, ids = _ADDRESS.search(response), _ID.findall(response)
     return LoggedRequest(
-        at=at,
+        at=_time_of(line),
         status=status,
         seconds=seconds,
         method=_decode(request[1]),
@@ -87,13 +89,13 @@ def describe(found: Found) -> LoggedRequest:
 def summarize(requests: Iterable[Found]) -> list[PathSummary]:
     """Return the totals of each path. Beyond `_MAX_PATHS`, a service's further paths share one entry."""
     totals: dict[tuple[bytes, ...], list[float]] = {}
-    for _, _, status, seconds, service, request in requests:
+    for _, status, seconds, service, request in requests:
         if status == _UPGRADED or not seconds:  # Caddy logs no duration if the client has stopped reading
             continue
         key: tuple[bytes, ...]
         if status == _NOT_FOUND or not service:  # scanners would fill the table
-            key = (service, b"", b"", b"(not found)" if status == _NOT_FOUND else b"(no service)")
-        elif (key := (service, request[1], request[2], request[3])) not in totals:
+            key = (service, b"", b"", b"(all 404s)" if status == _NOT_FOUND else b"(no service)")
+        elif (key := (service, *request.groups())) not in totals:
             path = _VARIABLE_SEGMENT.sub(b"/:id", key[3][:_MAX_TEXT_BYTES])
             key = (service, key[1][:_MAX_TEXT_BYTES], key[2][:_MAX_TEXT_BYTES], path)
             if len(totals) >= _MAX_PATHS and key not in totals:
@@ -111,6 +113,11 @@ def summarize(requests: Iterable[Found]) -> list[PathSummary]:
         )
         for (service, method, host, path), (n, bad, spent, most) in totals.items()
     ]
+
+
+def _time_of(line: bytes) -> float:
+    """Return the Unix time of a line, or 0 if that part is damaged."""
+    return float(time[1]) if (time := TIME.search(line)) else 0.0
 
 
 def _without_origin(target: bytes) -> bytes:

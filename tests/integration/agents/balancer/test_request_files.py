@@ -71,7 +71,7 @@ def test_summary_stays_small_if_every_path_differs(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(selection, "_MAX_PATHS", 5)
     (log := tmp_path / "access.log").write_bytes(b"".join(log_line(1, f"/a{n}", 500 if n % 2 else 404) for n in range(100)))
     totals = {summary.path: summary.requests for summary in read(log, summarizes=True)}
-    assert (len(totals), totals["(not found)"], totals["(other paths)"]) == (6, 50, 46)
+    assert (len(totals), totals["(all 404s)"], totals["(other paths)"]) == (6, 50, 46)
 
 
 def test_password_in_a_whole_url_is_omitted(tmp_path: Path) -> None:
