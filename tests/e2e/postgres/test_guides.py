@@ -117,7 +117,7 @@ def test_adopting_what_init_wrote(database: Postgres, name: str) -> None:
     enter(lab, token_hex(8), "secrets.set", secret)
     database.deploy(**{name: {**written, **ON_W1}})
     enter(lab, "CREATE TABLE t AS SELECT 7", "service.exec", name, "--", "psql", "-U", "app")
-    for kept in (written, {}):
+    for kept in ({key: written[key] for key in ("image", "env", "secrets", "volumes")}, {}):
         print(database.deploy(**{name: {"postgres": 17, **kept, **ON_W1}}, web=client_of(name)))
         assert query(lab, "TABLE t; SHOW is_superuser").split() == ["7", "on"]
 
