@@ -31,9 +31,9 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
         (node("next", "knex") | {"knexfile.js": ""}, "release: [npx, knex, migrate:latest]"),
         (
             GO | {"Dockerfile": 'FROM a\nCMD ["a", "-db", "/data/a.db"]', "a.go": 'sqlite; Open("var/a.db")'},
-            "source: web-data, target: /data",
+            "[web-data:/data]",
         ),
-        (GO | {"a.go": 'sqlite; flag.String("db", "var/a.db", "")'}, "target: /app/var"),
+        (GO | {"a.go": 'sqlite; flag.String("db", "var/a.db", "")'}, ":/app/var]"),
         (GO | {"a.go": 'os.Getenv("ADMIN_PASSWORD"); log.Fatal("ADMIN_PASSWORD must be set")'}, "[ADMIN_PASSWORD]"),
         (EXPRESS | {"a.js": "signingKey = `${a}&${b}`"}, "build: ."),
         (

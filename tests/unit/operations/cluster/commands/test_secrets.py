@@ -14,10 +14,11 @@ import pytest
 
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
-from fabfile.common.errors import InputError
+from fabfile.common.errors import HostError, InputError
 from fabfile.config.model.routes import CustomCertificate
 from fabfile.operations.cluster.project_secrets import services_using_secret
 from fabfile.session.console.inputs import load_inventory
+from fabfile.session.ssh import fleet
 from fabfile.session.workspace.services_file import load_services_file
 from fabfile.session.workspace.vault.redaction import collect_secret_values
 from fabfile.session.workspace.vault.service_secrets import app_secret_names, delete_secrets, require_secrets
@@ -93,13 +94,19 @@ def test_secret_is_set_listed_and_unset(run_command: RunLines, project: Path, se
 
 
 @pytest.mark.parametrize("task", ["plan", "deploy --yes", "service.deploy --yes"])
-def test_missing_secret_is_reported_before_connecting(run_command: RunLines, task: str) -> None:
+def test_missing_secret_is_reported_before_the_plan(run_command, monkeypatch, task):
     """This applies to every command that plans or deploys services."""
+    monkeypatch.setattr(fleet, "probe_host", lambda *_: Mock())
     code, lines = run_command(*task.split())
     assert (code, lines[-2:]) == (
         1,
         ["error: services.yml:1: services.web.secrets: the secret DB is not set", "hint: inv secrets.set DB"],
     )
+
+
+def test_secret_is_not_blamed_if_no_manager_can_be_reached(run_command, monkeypatch):
+    monkeypatch.setattr(fleet, "probe_host", Mock(side_effect=HostError("m1", "denied access")))
+    assert run_command("deploy", "--yes") == (1, ["error: m1: denied access"])
 
 
 def test_errors_do_not_reveal_the_value(run_command: RunLines, set_stdin: Callable[[bytes], None]) -> None:
