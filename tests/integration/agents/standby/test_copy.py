@@ -63,8 +63,11 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
     if os.geteuid() or not shutil.which("mkfs.btrfs") or "btrfs" not in Path("/proc/filesystems").read_text():
         pytest.skip("needs root, btrfs and btrfs-progs")
     images = {host: Image("shop", tmp_path / host, tmp_path / f"run-{host}") for host in ADDRESSES}
-    first = socket.create_server((ADDRESSES["a"], 0))
-    servers = {"a": first, "b": socket.create_server((ADDRESSES["b"], first.getsockname()[1]))}
+    with socket.socket() as reservation:  # never listens; the wildcard gets a port that is free on both addresses
+        reservation.bind(("", 0))
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        port = reservation.getsockname()[1]
+        servers = {host: socket.create_server((address, port)) for host, address in ADDRESSES.items()}
 
     def accept(host: str) -> None:
         with suppress(OSError):
@@ -76,7 +79,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
             image.create()
             image.mount()
             Thread(target=accept, args=(host,), daemon=True).start()
-        pair = Pair(images, first.getsockname()[1])
+        pair = Pair(images, port)
         pair.apply(replace(RECORD, generation=1, volumes=()))
         contents.stage(images["a"], "data", None)
         contents.commit(images["a"], "data")
