@@ -44,10 +44,12 @@ def is_sqlite_volume(volume: str, services: Services, repository: Repository, ap
     found = False
     for service in services:
         for mount in (mount for mount in service.volumes if mount.source == volume and not mount.read_only):
+            if database_data_directory(service.image or ""):
+                return False
             if not (service.image_build and (code := _build_context(service, repository))):
                 return False
             dockerfile, settings = code.scan(service.image_build.dockerfile), _list_settings(service)
-            own = "\n".join((*settings, dockerfile, code.scan("package.json")))
+            own = "\n".join((service.image or "", *settings, dockerfile, code.scan("package.json")))
             if re.search(_SINGLE_PROCESS, own) or next(code.search(_SINGLE_PROCESS), None):
                 return False
             others = [other.target for other in service.volumes if not f"{mount.target}/".startswith(f"{other.target}/")]
