@@ -42,7 +42,6 @@ def test_full_disks_stop_no_service_and_are_reported(site: Site) -> None:
         lab.run(active, f"head -c 400M /dev/urandom >{DIRECTORY}/media/large")
         eventually(lambda: "its disk is full" in (site.standby()["problem"] or ""), SECONDS, site.standby)
         uploads.wait_for_more()
-        print(lab.run(active, f"btrfs filesystem usage {DIRECTORY}/media"))
         lab.run(active, _FILL_IMAGE)
         eventually(lambda: "almost full" in (site.standby()["problem"] or ""), SECONDS, site.standby)
         uploads.wait_for_more()

@@ -78,7 +78,8 @@ def test_plan_ignores_the_order_of_internal_variables() -> None:
 
 def test_plan_says_that_members_restart_in_turn() -> None:
     old, new = (with_layouts(parse(f"db: {{postgres: 17, replicas: 3, memory: {n}G}}"), {"db": LAYOUT}) for n in (1, 2))
-    assert ["the leader last; writes pause" in line for line in diff_services(as_published(old), new)] == [True] * 3
+    notice = "one member at a time, the leader last; writes pause"
+    assert [notice in line for line in diff_services(as_published(old), new)] == [True] * 3
 
 
 def test_version_and_members_can_be_variables() -> None:
