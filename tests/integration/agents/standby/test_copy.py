@@ -109,15 +109,26 @@ def test_unsynced_and_mapped_writes_are_copied_and_an_idle_volume_is_not(pair: P
     assert pair.send().status.copy == copy
 
 
-def test_confirmed_copy_is_in_the_image_file(pair: Pair, tmp_path: Path) -> None:
-    """`btrfs restore` reads only what has reached the file, which is what a power cut would leave."""
+@pytest.mark.parametrize("is_grown", [False, True])
+def test_confirmed_copy_is_in_the_image_file(pair: Pair, tmp_path: Path, is_grown: bool) -> None:
+    """A copy of the image file has only what a power cut would leave.
+
+    The copy is mounted, as after a reboot, because `fsync` may write only to the log of btrfs, which a mount replays. An
+    image that has not grown yet usually commits the whole transaction instead.
+    """
+    standby = pair.images["b"]
+    if is_grown:
+        standby.grow()
     (pair.data("a") / "file").write_text("confirmed")
-    pair.send()
-    (restored := tmp_path / "restored").mkdir()
-    btrfs.run("cp", "--sparse=always", pair.images["b"].file, tmp_path / "image")
-    btrfs.run("btrfs", "restore", "--snapshots", tmp_path / "image", restored)
-    assert (restored / pair.copy().relative_to(pair.images["b"].root) / "file").read_text() == "confirmed"
-    assert pair.copy().parent.name.partition("-")[2] in (restored / "state.json").read_text()
+    confirmed = pair.send().status.copy
+    with standby.locked("receiver"), standby.locked():
+        btrfs.run("cp", "--sparse=always", standby.file, tmp_path / "image")
+        standby.destroy()
+        standby.directory.mkdir(parents=True)
+        (tmp_path / "image").rename(standby.file)
+        standby.mount()
+    assert standby.read_state().copy == confirmed
+    assert (pair.copy() / "file").read_text() == "confirmed"
 
 
 def test_swapped_roles_continue_incrementally_and_leave_no_old_copy(pair: Pair) -> None:
