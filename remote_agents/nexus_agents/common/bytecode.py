@@ -43,6 +43,8 @@ class _Loader(SourceFileLoader):
 
     def set_data(self, _path: str, data: bytes, *, _mode: int = 0) -> None:  # type: ignore[override]
         super().set_data(self._bytecode, data, _mode=0o644)
+        with suppress(OSError):  # the unit's umask would hide the file from agents that run as other users
+            os.chmod(self._bytecode, 0o644)
 
 
 class _Finder:
@@ -68,6 +70,7 @@ def enable(archive: str, cache: str = CACHE) -> None:
     """Use the cache for later imports from the archive. A process that cannot write to it compiles what it lacks."""
     with suppress(OSError):
         os.mkdir(cache, 0o755)
+        os.chmod(cache, 0o755)  # noqa: S103
     with suppress(OSError):
         found = os.lstat(cache)
         if found.st_uid in (0, os.geteuid()) and not found.st_mode & 0o022:  # any other writer could run code here

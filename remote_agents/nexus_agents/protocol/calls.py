@@ -318,6 +318,7 @@ _HELPERS = (
     Agent("standby-lease {settings} {app}", "standby.lease"),
     Agent("gate {settings}", "access.gate"),
     Program("gate-source {arguments...}", "access.source_upload"),
+    Program("precompile {agents...}", "common.precompile"),
     Program("standby-barrier", "standby.barrier_server"),
     Program("receive-standby", "standby.receiver"),
     Program("standby shutdown {app}", "standby.main"),

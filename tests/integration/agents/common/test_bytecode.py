@@ -30,11 +30,18 @@ def run(directory: Path, value: int) -> str:
         archive.writestr("nexus_agents/__init__.py", "")
         archive.writestr("nexus_agents/package/__init__.py", "")
         archive.writestr("nexus_agents/package/module.py", f"VALUE = {value}")
-    return subprocess.check_output([sys.executable, "-I", directory / "agents.pyz", directory / "cache"], text=True).strip()
+    argv = [sys.executable, "-I", directory / "agents.pyz", directory / "cache"]
+    return subprocess.check_output(argv, text=True, umask=0o077).strip()  # as in the agents' units
 
 
 def test_module_is_compiled_once_for_each_upgrade_or_rollback(tmp_path: Path) -> None:
     assert [run(tmp_path, value) for value in (1, 1, 2, 2, 1)] == ["1 True", "1 False", "2 True", "2 False", "1 True"]
+
+
+def test_agents_of_other_users_can_read_the_cache(tmp_path: Path) -> None:
+    run(tmp_path, 1)
+    assert (tmp_path / "cache").stat().st_mode & 0o777 == 0o755
+    assert {file.stat().st_mode & 0o777 for file in (tmp_path / "cache").iterdir()} == {0o644}
 
 
 @pytest.mark.parametrize("obstacle", ["writable", "link", "file"])
