@@ -136,10 +136,23 @@ def update_keys(session: Session, plan: ClusterPlan) -> None:
             return
         listed = publish_keys(session)
     except NexusError as error:
-        print_warnings([f"the deploy keys are not updated until the next deploy: {error.first_line}"])
+        _warn_of_outdated_keys([error])
         return
     outdated = find_outdated_hosts(facts, listed.keys)
     errors = install_keys(session, outdated, listed)
-    print_warnings(f"the deploy keys are not updated until the next deploy: {error.first_line}" for error in errors)
+    _warn_of_outdated_keys(errors)
     if updated := [name for name in outdated if all(error.host != name for error in errors)]:
         print_message(f"deploy keys on {', '.join(updated)}: {', '.join(key.name for key in listed.keys) or 'none'}")
+
+
+def republish_keys(session: Session) -> None:
+    """Publish the keys again after a restore, which may have overwritten a removal. A failure is only a warning."""
+    try:
+        if (session.store.read(keys.DEPLOY_KEYS) or KeyList()).keys:
+            publish_keys(session)
+    except NexusError as error:
+        _warn_of_outdated_keys([error])
+
+
+def _warn_of_outdated_keys(errors: Iterable[NexusError]) -> None:
+    print_warnings(f"the deploy keys are not updated until the next deploy: {error.first_line}" for error in errors)

@@ -14,7 +14,6 @@ from contextlib import contextmanager, suppress
 from itertools import product
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.access import KeyList
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.volumes import VolumePlacement
 
@@ -24,7 +23,7 @@ from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
 from ...config.model.service import Services
-from ...deploy.access.install import publish_keys
+from ...deploy.access.install import republish_keys
 from ...deploy.rollout.existing_backups import guard_recovered_volumes
 from ...deploy.rollout.new_managers import read_disk_states, read_service_keys, run_orchestrator_script
 from ...session.consul_client import acl_sync, snapshots
@@ -76,7 +75,7 @@ def restore_snapshot(session: Session, old: Snapshot | None, secrets: Secrets) -
         if session.cluster.backups and keys.DESIRED_SERVICES not in current.values:
             workers = session.select(host for host in session.cluster.hosts_with_role("worker") if host.name in hosts)
             guard_recovered_volumes(session, workers)
-    _update_deploy_keys(session)
+    republish_keys(session)
     for volume in disputed_volumes(parse_snapshot(archive).values):
         record = json.dumps(to_data(VolumePlacement(host="HOST")))
         session.report(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
@@ -90,16 +89,7 @@ def complete_restore(session: Session, secrets: Secrets) -> None:
     """Finish a restore that may have been killed after it replaced Consul's state. Safe to call at any later time."""
     _apply_inventory(session.cluster, session, secrets)
     _resume_orchestrators(session.managers, session.report)
-    _update_deploy_keys(session)
-
-
-def _update_deploy_keys(session: Session) -> None:
-    """Publish the deploy keys again. A removal takes no lock, so the restore may have overwritten one."""
-    try:
-        if (session.store.read(keys.DEPLOY_KEYS) or KeyList()).keys:
-            publish_keys(session)
-    except NexusError as error:
-        session.report(f"warning: the deploy keys are not updated until the next deploy: {error.first_line}")
+    republish_keys(session)
 
 
 def _apply_inventory(cluster: Cluster, session: Session, secrets: Secrets) -> None:

@@ -13,10 +13,15 @@ from typing import BinaryIO
 
 from ...common import runtime
 
-TIME = re.compile(rb'"ts":([0-9.]+)')
+_TIME = re.compile(rb'"ts":([0-9.]+)')
 _CHUNK_BYTES = 1 << 20
 MAX_DISORDER = 5.0  # seconds; concurrent requests take their times before they get their turn to write
 _POLL_INTERVAL = 0.2  # seconds
+
+
+def time_of(line: bytes) -> float:
+    """Return the Unix time of a line, or 0 if that part is damaged."""
+    return float(time[1]) if (time := _TIME.search(line)) else 0.0
 
 
 def list_logs(current: Path, since: float) -> list[Path]:
@@ -74,6 +79,5 @@ def _seek_time(file: BinaryIO, at: float) -> None:
     while high - low > _CHUNK_BYTES // 16:
         file.seek(middle := (low + high) // 2)
         start = middle + len(file.readline())
-        found = TIME.search(file.readline())
-        low, high = (start, high) if found and float(found[1]) < at - MAX_DISORDER else (low, middle)
+        low, high = (start, high) if 0 < time_of(file.readline()) < at - MAX_DISORDER else (low, middle)
     file.seek(low)

@@ -14,7 +14,7 @@ from functools import lru_cache
 from ...protocol.requests import LoggedRequest, PathSummary, RequestQuery
 from ..routes import HEALTH_PATH, Route
 from ..traffic import match_service
-from .files import MAX_DISORDER, TIME
+from .files import MAX_DISORDER, time_of
 
 _TEXT = rb'[^"\\]*(?:\\.[^"\\]*)*'
 _REQUEST = re.compile(rb'"method":"([^"]*)","host":"(' + _TEXT + rb')","uri":"([^"?\\]*(?:\\.[^"?\\]*)*)')
@@ -54,7 +54,7 @@ def select(lines: Iterable[bytes], query: RequestQuery, since: float, routes: Se
         if slower_than and (seconds <= slower_than or status == _UPGRADED):  # a WebSocket lasts as long as its visit
             continue
         if may_be_old:  # the lines are nearly in order, so most times need not be parsed
-            if (at := _time_of(line)) <= since:
+            if (at := time_of(line)) <= since:
                 continue
             may_be_old = at <= since + MAX_DISORDER
         if not (request := _REQUEST.search(line)):
@@ -73,7 +73,7 @@ def describe(found: Found) -> LoggedRequest:
     response = line[line.rfind(_DURATION) :]
     address, ids = _ADDRESS.search(response), _ID.findall(response)
     return LoggedRequest(
-        at=_time_of(line),
+        at=time_of(line),
         status=status,
         seconds=seconds,
         method=_decode(request[1]),
@@ -113,11 +113,6 @@ def summarize(requests: Iterable[Found]) -> list[PathSummary]:
         )
         for (service, method, host, path), (n, bad, spent, most) in totals.items()
     ]
-
-
-def _time_of(line: bytes) -> float:
-    """Return the Unix time of a line, or 0 if that part is damaged."""
-    return float(time[1]) if (time := TIME.search(line)) else 0.0
 
 
 def _without_origin(target: bytes) -> bytes:
