@@ -150,7 +150,6 @@ def test_limit_of_a_dump_command_is_stated(tmp_path: Path, driver: str, has_limi
         (CASES["SQLite in an argument"][0], []),  # Bolt and others also use the suffix .db
         (CASES["SQLite in a variable"][0] | {"app.py": "run('PRAGMA locking_mode = EXCLUSIVE')"}, []),
         (compose("volumes: ['a:/data'], environment: {DB: /data/a.sqlite, MEDIA: /data/uploads}"), ["web"]),
-        (compose("image: redis, volumes: ['a:/data'], environment: {DB: /data/a.sqlite}"), []),
         (compose("image: app-litestream, volumes: ['a:/data'], environment: {DB: /data/a.sqlite}"), []),
         (compose("volumes: ['a:/data'], environment: {DB: /data/a.sqlite, STATE: /data/state.json}"), []),
         (compose("volumes: ['a:/data'], environment: {DB: 'file:/data/a.sqlite?nolock=1'}"), []),
@@ -177,5 +176,11 @@ def test_limit_of_a_dump_command_is_stated(tmp_path: Path, driver: str, has_limi
 def test_uploads_and_sqlite_are_updated_start_first(tmp_path: Path, files: dict[str, str], writers: list[str]) -> None:
     _, services = describe(tmp_path, files, can_back_up=True)
     assert services["web"].get("update") == ("start-first" if writers else None)
-    mount = services["web"]["volumes"][0]  # a string if it has no options
-    assert ([] if isinstance(mount, str) else mount.get("writers", [])) == writers
+    assert services["web"]["volumes"][0].get("writers", []) == writers
+
+
+@pytest.mark.parametrize(("image", "update"), [("worker", "start-first"), ("redis", None)])
+def test_sqlite_beside_another_databases_files_is_updated_stop_first(tmp_path, image, update):
+    other = f"other: {{image: {image}, build: ., volumes: ['a:/data']}}"
+    files = compose("volumes: ['a:/data'], environment: {DB: /data/a.sqlite}", other)
+    assert describe(tmp_path, files, can_back_up=True)[1]["web"].get("update") == update
