@@ -25,6 +25,9 @@ def main(argv: list[str]) -> int:
         names = "|".join(agent.usage.split()[0] for agent in AGENTS)
         print(f"usage: nexus-agents.pyz {names} SETTINGS.json, or --version", file=sys.stderr)
         return 2
+    if isinstance(row, Agent) and not row.uses_tls:
+        # `http.client` and `hashlib` would load OpenSSL. Both work without it, if these imports fail.
+        sys.modules["ssl"] = sys.modules["_hashlib"] = None  # type: ignore[assignment]
     handler: Callable[..., int] = getattr(import_module(f"nexus_agents.{row.module}"), row.function)
     if isinstance(row, Agent):
         return _run_agent(handler, *argv[1:])

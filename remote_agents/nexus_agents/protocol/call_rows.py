@@ -48,7 +48,15 @@ class Program:
 
 
 class Agent(Program):
-    """A program with a settings file. Its handler takes any further argument, the settings, and the Consul token."""
+    """A program with a settings file. Its handler takes any further argument, the settings, and the Consul token.
+
+    Attributes:
+        uses_tls: If False, the agent runs without OpenSSL, which saves about 4 MB of resident memory.
+    """
+
+    def __init__(self, usage: str, handler: str, *, uses_tls: bool = True) -> None:
+        super().__init__(usage, handler)
+        self.uses_tls = uses_tls
 
 
 class Stream(Program, Generic[Request]):

@@ -298,7 +298,7 @@ SALVAGE_FORGET = _standby("standby salvage-forget {app}", lambda: lazy.call_mess
 
 AGENTS = (
     Agent("worker {settings}", "worker.agent"),
-    Agent("orchestrator {settings}", "orchestrator.agent"),
+    Agent("orchestrator {settings}", "orchestrator.agent", uses_tls=False),
     Agent("release {settings}", "orchestrator.election.unlock"),
     Agent("balancer {settings}", "balancer.agent"),
     Agent("router {settings}", "router.agent"),
@@ -318,7 +318,6 @@ _HELPERS = (
     Agent("standby-lease {settings} {app}", "standby.lease"),
     Agent("gate {settings}", "access.gate"),
     Program("gate-source {arguments...}", "access.source_upload"),
-    Program("precompile {agents...}", "common.precompile"),
     Program("standby-barrier", "standby.barrier_server"),
     Program("receive-standby", "standby.receiver"),
     Program("standby shutdown {app}", "standby.main"),
