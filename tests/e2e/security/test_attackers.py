@@ -47,6 +47,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     do_CONNECT = do_GET
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 """
+_EVERYONE = ["0.0.0.0/0", "::/0"]  # a path would inherit the restriction of its domain
 _HANGING_SERVER = "import signal, socket; server = socket.create_server(('', 8094), backlog=4096); signal.pause()"
 
 
@@ -77,7 +78,7 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "domain": "shared.lab.test",
         "timeout": "30s",
         "allow_from": [f"{ADDRESS['m1']}/32"],
-        "routes": [{"domain": "shared.lab.test", "path": "/open"}],
+        "routes": [{"domain": "shared.lab.test", "path": "/open", "allow_from": _EVERYONE}],
     },
     "db": {"command": python_command(_RESTRICTED_SERVER), "port": attackers.RESTRICTED_PORT, "labels": {"host": "w1"}},
     "on-host": {
@@ -94,6 +95,7 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "secrets": ["SAME_HOST"],
         "domain": "shared.lab.test",
         "path": "/hanging",
+        "allow_from": _EVERYONE,
         "timeout": "1s",
     },
     "site": {"static": "site", "domain": "site.lab.test", "static_allow": ["secrets.json"]},
@@ -250,6 +252,8 @@ def test_each_attacker_obtains_exactly_what_the_document_lists(target: Lab) -> N
         output = outcomes[actor.name].output[attackers.RESTRICTED_ROUTE]
         if not ("status=403" in output and "status=504" in output):
             problems.append(f"broken control: {actor.name} must be refused once and time out once\n{output}")
+        if "status=200" not in (output := outcomes[actor.name].output[attackers.TUNNEL]):
+            problems.append(f"broken control: {actor.name} must reach the public route\n{output}")
     if "state directory" not in " ".join(refusal.split()):
         problems.append(f"a link to the state directory was not refused\n{refusal}")
     assert not problems, "\n".join(problems)

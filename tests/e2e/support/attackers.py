@@ -197,6 +197,7 @@ _TUNNELS = (
     "-X CONNECT",
 )
 RESTRICTED_ROUTE = "a route with `allow_from`, through the load balancer"
+TUNNEL = "a tunnel to that service, through its public route"
 PROBES = {
     "a public route": Probe(_plain(https("site.lab.test", "/secrets.json")), PUBLIC_PAGE),
     RESTRICTED_ROUTE: Probe(
@@ -208,7 +209,7 @@ PROBES = {
         ),
         RESTRICTED_PAGE,
     ),
-    "a tunnel to that service, through its public route": Probe(
+    TUNNEL: Probe(
         _plain(
             *(https("shared.lab.test", "/open", f"--http1.1 {options}") for options in _TUNNELS),
             f'[ -z "$control" ] || curl -sS -m 3 {_TUNNELS[0]} http://$instance:{RESTRICTED_PORT}/open',
