@@ -86,8 +86,11 @@ def test_guide_restores_production_into_staging(cluster: Lab, volume: str, tmp_p
     section = _GUIDE.read_text().split("\n## Restore into staging\n")[1].partition("\n## ")[0]
     for line in re.findall(r"^nexus (volume.*)", section, re.M):
         arguments = [values.get(word, word) for word in shlex.split(line)]
-        confirmation = ["--yes"] if "volume.restore" in arguments else []
+        is_stopping = arguments[:2] == ["volume.backup", "data"]  # a dump stops nothing, and so must not prompt
+        confirmation = ["--yes"] if is_stopping or "volume.restore" in arguments else []
         print(cluster.inv_ok(*arguments, *confirmation))
+        if is_stopping:  # production's service has started again, and so has written a row
+            before = (production()[0], before[1])
     eventually(lambda: writers() == ["shop", "shop-staging"], 30, writers)
     assert production() == before
 
