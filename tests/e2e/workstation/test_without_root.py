@@ -54,10 +54,10 @@ def workstation(docker_compose_file: str) -> Iterator[list[str]]:
     """The prefix of a command that runs a shell script as the user."""
     docker = engine.ensure_engine(nodes.STATE_DIRECTORY, log)
     options = ["--name", _CONTAINER, "--init", "--tmpfs=/dev/shm:exec,size=5g", *_download_options()]
-    if sys.base_prefix in ("/", "/usr", "/usr/local"):
+    prefix, python = Path(sys.base_prefix).resolve(), Path(sys.executable).resolve()
+    if str(prefix) in ("/", "/usr", "/usr/local"):
         pytest.skip("Debian 13's Python is too old, and this machine's cannot be mounted separately from its system")
-    python = Path(sys.executable).resolve()
-    options += [f"--volume={sys.base_prefix}:{sys.base_prefix}:ro", f"--env=NEXUS_PYTHON={python}"]
+    options += [f"--volume={prefix}:{prefix}:ro", f"--env=NEXUS_PYTHON={python}"]
     docker.run("rm", "--force", _CONTAINER)
     docker.run("run", "--detach", *options, _ensure_image(docker), "sleep", "infinity")
     yield ["docker", "exec", "--interactive", _CONTAINER, "sh", "-ec"]
