@@ -35,6 +35,8 @@ _TSIG_CAUSES: dict[type[Exception], str] = {
     dns.tsig.PeerBadSignature: "BADSIG: dns.rfc2136.secret does not match the server's key",
     dns.tsig.PeerBadKey: "BADKEY: check dns.rfc2136.key, its algorithm and the server's ACL",
     dns.tsig.PeerBadTime: "BADTIME: the clocks of the server and the primary differ",
+    # Some servers reject an unknown key without a signature, and dnspython then hides the response's code.
+    dns.exception.FormError: "the response is unsigned or malformed: check dns.rfc2136.key and the server's ACL",
 }
 
 
