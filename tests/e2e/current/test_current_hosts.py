@@ -18,7 +18,7 @@ import yaml
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
 from fabfile.config.model.network import LAB_RANGE
-from tests.e2e.support import current_hosts
+from tests.e2e.support import current_hosts, own_python
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.current_hosts import FIRST, HOME, OUTSIDE_NAME, SECOND, Operator
@@ -100,7 +100,7 @@ def wait_healthy(operator: Operator) -> None:
 
 
 def test_install_with_pipx(operator: Operator) -> None:
-    operator.run("PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels pipx install ./nexus-ops")
+    operator.run(f"PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels pipx install --python {own_python.EXECUTABLE} ./nexus-ops")
     operator.run("nexus --version")
 
 

@@ -20,6 +20,7 @@ import yaml
 from fabfile.lab import apt, compose, engine, keys, node_image, nodes, os_releases
 from fabfile.lab.engine import Engine
 from fabfile.session.artifacts.debian import mirror_sites
+from tests.e2e.support import own_python
 from tests.e2e.support.base_images import image_exists, recipe_tag
 from tests.e2e.support.baseline import log
 from tests.e2e.support.lab import ROOT, Lab
@@ -84,6 +85,7 @@ def start(lab: Lab) -> Operator:
         # root file system; a volume on /var/lib leaves the directories of Docker and containerd for the deploy to create.
         document["services"][name] |= {"image": image, "restart": "unless-stopped", "volumes": ["/var/lib"]}
     document["services"][OPERATOR]["networks"]["nodes"]["aliases"] = [OUTSIDE_NAME]
+    document["services"][OPERATOR]["volumes"].append(own_python.volume())
     docker.run("compose", "--file", "-", "up", "--detach", "--timeout", "0", stdin=yaml.safe_dump(document))
     settle = f"sh -s -- {shlex.quote(keys.ensure_key(nodes.STATE_DIRECTORY))} ops"
     for name in (FIRST, SECOND, OPERATOR):
@@ -106,7 +108,7 @@ def _ensure_images(docker: Engine) -> tuple[str, str]:
     except os_releases.NoMirrorError as error:
         pytest.skip(error.message)
     base = _ensure_base(docker, source)
-    inputs = (base, _PASSWORD, *(file.read_text() for file in (_DOCKERFILE, _LOCK_FILE, *_RECIPE)))
+    inputs = (base, _PASSWORD, sys.version, *(file.read_text() for file in (_DOCKERFILE, _LOCK_FILE, *_RECIPE)))
     tags = {stage: recipe_tag(f"current-{stage}", *inputs) for stage in ("host", "operator")}
     if not image_exists(docker, tags["operator"]):
         log("building the current hosts' images (once; about a minute)")
@@ -146,6 +148,6 @@ def _fill_context(context: Path) -> None:
     (context / "recipe").mkdir()
     for file in _RECIPE:
         shutil.copy(file, context / "recipe")
-    download = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:", "--python-version=3.13"]
+    download = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:"]
     for requirements in (["--requirement", str(_LOCK_FILE)], ["pip", "setuptools"]):
         subprocess.run([*download, "--dest", str(context / "wheels"), *requirements], check=True)

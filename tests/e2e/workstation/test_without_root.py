@@ -7,12 +7,12 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from fabfile.lab import engine, node_image, nodes
 from fabfile.lab.engine import Engine
+from tests.e2e.support import own_python
 from tests.e2e.support.base_images import image_exists, recipe_tag
 from tests.e2e.support.baseline import log
 from tests.e2e.support.lab import ROOT
@@ -54,10 +54,7 @@ def workstation(docker_compose_file: str) -> Iterator[list[str]]:
     """The prefix of a command that runs a shell script as the user."""
     docker = engine.ensure_engine(nodes.STATE_DIRECTORY, log)
     options = ["--name", _CONTAINER, "--init", "--tmpfs=/dev/shm:exec,size=5g", *_download_options()]
-    prefix, python = Path(sys.base_prefix).resolve(), Path(sys.executable).resolve()
-    if str(prefix) in ("/", "/usr", "/usr/local"):
-        pytest.skip("Debian 13's Python is too old, and this machine's cannot be mounted separately from its system")
-    options += [f"--volume={prefix}:{prefix}:ro", f"--env=NEXUS_PYTHON={python}"]
+    options += [f"--volume={own_python.volume()}", f"--env=NEXUS_PYTHON={own_python.EXECUTABLE}"]
     docker.run("rm", "--force", _CONTAINER)
     docker.run("run", "--detach", *options, _ensure_image(docker), "sleep", "infinity")
     yield ["docker", "exec", "--interactive", _CONTAINER, "sh", "-ec"]
