@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import json
+from collections import ChainMap
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fabfile.common.errors import InputError
@@ -222,15 +222,17 @@ NODES = st.recursive(st.just("x"), lambda node: st.dictionaries(KEYS, node, max_
 
 
 @given(st.lists(st.tuples(st.lists(st.integers(0, 5), max_size=3), NODES), min_size=1, max_size=6))
-def test_merge_keys_match_pyyaml(parts: list[tuple[list[int], Any]]) -> None:
-    lines = []
+@example([([], {"a": "x"}), ([0], {"a": {}}), ([0, 1], "x")])
+def test_own_keys_and_earlier_merges_take_precedence(parts: list[tuple[list[int], Any]]) -> None:
+    """This is YAML's rule. PyYAML 6.0.5 breaks it if a merged mapping has itself merged an earlier one."""
+    lines, expected = [], {}
     for n, (merges, mapping) in enumerate(parts):
         aliases = [f"*m{m}" for m in merges if m < n]
         mapping = mapping if isinstance(mapping, dict) else {}
         body = ", ".join([*([f"<<: [{', '.join(aliases)}]"] if aliases else []), json.dumps(mapping)[1:-1]]).strip(", ")
         lines.append(f"k{n}: &m{n} {{{body}}}")
-    text = "\n".join(lines)
-    assert parse_yaml(text, merges=True).value == yaml.safe_load(text)
+        expected[f"k{n}"] = dict(ChainMap(mapping, *(expected[f"k{m}"] for m in merges if m < n)))
+    assert parse_yaml("\n".join(lines), merges=True).value == expected
 
 
 SHIPPED = (RESOURCES_DIR / "docs/examples/services.yml").read_text() + MERGED.replace("services:", "x-s:")
