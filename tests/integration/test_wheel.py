@@ -166,4 +166,4 @@ def test_a_host_is_rendered_from_the_installed_copy(environment: Path, tmp_path:
     argv = [str(environment / "bin/python"), "-I", "-c", RENDER, str(tmp_path)]
     result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
     assert result.returncode == 0, result.stderr
-    assert re.fullmatch(rf"\d+ files, 13 units, agents {re.escape(VERSION)}\+[0-9a-f]{{12}}\n", result.stdout), result.stdout
+    assert re.fullmatch(rf"\d+ files, 15 units, agents {re.escape(VERSION)}\+[0-9a-f]{{12}}\n", result.stdout), result.stdout

@@ -331,7 +331,8 @@ def test_a_vanished_repository_is_recreated_and_reported(cluster: Cluster) -> No
     assert cluster.check(60).failing_since == pytest.approx(cluster.now - 60, abs=1)
     cluster.put(keys.BACKUP_POLICIES, BackupPolicies())
     reconcile(Store(cluster.client, "m1"), cluster.now)
-    assert cluster.state.values.names(keys.REPOSITORY_STATUS) == cluster.state.values.names(keys.REPOSITORY_LEDGERS) == []
+    values = cluster.state.values
+    assert values.keys_of(keys.REPOSITORY_STATUS) == values.keys_of(keys.REPOSITORY_LEDGERS) == {}
     assert list((cluster.storage / "volume-data/snapshots").iterdir())
 
 
