@@ -120,8 +120,9 @@ def _with_deploy_keys(files: Mapping[str, bytes], storage: SecretStorage) -> Map
     history = (exported.get("version"), *exported.get("ancestors", ()))
     with suppress(JsonError):
         for content in _read_files(storage, (REPLICATED_FILE, PULLED_FILE)).values():
-            if parse_json_object(content).get("version") not in history:
-                return files
+            if (version := parse_json_object(content).get("version")) not in history:
+                # The import deletes replicated.json, and a repeated one must still know that the local keys are later.
+                return {PULLED_FILE: json.dumps({"version": version}).encode(), **files}
     return {ACCESS_FILE: json.dumps(exported.get("records", {}).get(ACCESS_FILE, {})).encode(), **files}
 
 

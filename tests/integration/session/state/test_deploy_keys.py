@@ -30,6 +30,19 @@ def test_recovery_from_an_export_takes_the_newest_keys(site, machine, expected):
     assert [*known_keys(new)] == [expected]
 
 
+def test_repeated_recovery_does_not_bring_back_a_removed_key(site):
+    ann = site.operator("ann")
+    site.deploy(ann)
+    set_keys(ann, "contractor")
+    (file := site.root / "prod.age").write_bytes(export_state(ann.state, "passphrase"))
+    set_keys(ann, "ci")
+    new = site.operator("ann", network=1)
+    for _ in range(2):  # `recover` imports again if it stopped before any host had an ID
+        import_state(file, new.state, "passphrase", replace=True, new_hosts=True)
+    site.deploy(new)
+    assert [*known_keys(new)] == ["ci"]
+
+
 def test_key_that_a_survivor_brings_back_is_reported(site):
     ann, bo = site.operator("ann"), site.operator("bo")
     site.deploy(ann)
