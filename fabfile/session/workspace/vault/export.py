@@ -107,6 +107,8 @@ def import_files(
             raise RefusedError(reason, f"{display_path(directory / conflict)} already has {difference}", hint)
         storage.use_disk()
         backup = back_up_files(directory, before) if conflicting else None
+        if PULLED_FILE in files:  # first, so that an interruption leaves one record of the version that was seen
+            write_atomically(directory / PULLED_FILE, files[PULLED_FILE])
         if new_hosts or SECRETS_FILE in conflicting:
             (directory / REPLICATED_FILE).unlink(missing_ok=True)  # it describes the replaced secrets
         for name, content in files.items():

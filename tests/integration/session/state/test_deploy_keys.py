@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fabfile.common.atomic_write import write_atomically
 from fabfile.session.state.operations import change_deploy_keys, known_keys, pull_state, retain_managers
 from fabfile.session.workspace.vault.export import export_state, import_state
 from nexus_agents.protocol.access import DeployKey
@@ -39,6 +40,26 @@ def test_repeated_recovery_does_not_bring_back_a_removed_key(site):
     new = site.operator("ann", network=1)
     for _ in range(2):  # `recover` imports again if it stopped before any host had an ID
         import_state(file, new.state, "passphrase", replace=True, new_hosts=True)
+    site.deploy(new)
+    assert [*known_keys(new)] == ["ci"]
+
+
+def test_interrupted_recovery_does_not_bring_back_a_removed_key(site, monkeypatch):
+    def interrupt(path, *arguments):
+        if path.parent == new.state:  # not the backup of the replaced files
+            raise KeyboardInterrupt
+        write_atomically(path, *arguments)
+
+    ann = site.operator("ann")
+    site.deploy(ann)
+    set_keys(ann, "contractor")
+    (file := site.root / "prod.age").write_bytes(export_state(ann.state, "passphrase"))
+    set_keys(ann, "ci")
+    new = site.operator("ann", network=1)
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr("fabfile.session.workspace.vault.export.write_atomically", interrupt)
+        import_state(file, new.state, "passphrase", replace=True, new_hosts=True)
+    import_state(file, new.state, "passphrase", replace=True, new_hosts=True)
     site.deploy(new)
     assert [*known_keys(new)] == ["ci"]
 
