@@ -33,11 +33,12 @@ _MAX_REQUESTS = 20  # per service; the load balancer may pick the same instance 
 def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
     """Start the local lab, deploy the example cluster to it and verify it. The first run takes several minutes."""
     require_linux()
-    nodes.up(lambda text: print_message(f"lab: {text}"))
-    demo_services.ensure_demo_image(demo_services.worker_nodes())
+    nodes.up(_log)
     demo_services.ensure_demo_secret()
     inventory = str(paths.ensure_lab_inventory())
     cluster, services = load_with_services(inventory)
+    nodes.pin_members([host.ssh for host in cluster.hosts], _log)
+    demo_services.ensure_demo_image(demo_services.worker_nodes())
     run_deploy(cluster, DeployRequest(command="demo", hosts=cluster.hosts, services=services, yes=True))
     print_message("")
     status(c, inventory_=inventory)
@@ -55,6 +56,10 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
         print_message(f"the lab's hosts.yml and services.yml are in {paths.lab_directory()}; run the next commands there")
     print_message("next: ./inv status, ./inv chaos.kill-primary, ./inv add-worker 127.0.7.7")
     print_message("to remove the lab: ./inv lab.down")
+
+
+def _log(text: str) -> None:
+    print_message(f"lab: {text}")
 
 
 def _verify(cluster: Cluster) -> None:

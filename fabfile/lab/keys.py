@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from ..common.errors import NexusError
@@ -43,14 +43,15 @@ def ensure_key(root: Path) -> str:
     return " ".join(public.read_text().split()[:2])
 
 
-def render_known_hosts(host_keys: Mapping[str, str], existing: str = "") -> str:
+def render_known_hosts(host_keys: Mapping[str, str], existing: str = "", members: Collection[str] = ()) -> str:
     """Render known_hosts with the trusted and the already pinned nodes. Lines for other hosts are preserved.
 
     Args:
         host_keys: The public key line of each node, by name.
         existing: The file's current contents.
+        members: The addresses of further nodes to pin.
     """
-    included = {node.name for node in NODES if node.trusted} | set(pinned_nodes(existing))
+    included = {node.name for node in NODES if node.trusted or node.ssh in members} | set(pinned_nodes(existing))
     lines = [
         f"{node.ssh} {' '.join(host_keys[node.name].split()[:2])}"
         for node in NODES

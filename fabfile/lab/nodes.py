@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import socket
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -69,6 +69,15 @@ def up(
                 "the lab's router failed to start", f"read its log: docker logs {compose.container_name(ROUTER)}"
             )
         return _node_statuses(states, clouds)
+
+
+def pin_members(addresses: Collection[str], log: Log, root: Path = STATE_DIRECTORY) -> None:
+    """Pin the spare's key if it is one of `addresses`, because hosts.yml still has it after an earlier lab was removed."""
+    if any(not node.trusted and node.ssh in addresses for node in NODES):
+        with lab_lock(root, log):
+            host_keys = _wait_and_authorize(engine.ensure_engine(root, log), keys.ensure_key(root), log)
+            text = keys.render_known_hosts(host_keys, keys.read_known_hosts(root), addresses)
+            keys.write_if_changed(keys.known_hosts_file(root), text)
 
 
 def prepare_workstation(log: Log, root: Path, release: str) -> tuple[Engine, str]:

@@ -84,6 +84,7 @@ def test_known_hosts_keeps_entries_that_were_added_later() -> None:
     assert known.splitlines()[6:] == expected
     assert keys.render_known_hosts(host_keys, known) == known
     assert keys.pinned_nodes(keys.render_known_hosts(host_keys)) == ()
+    assert keys.pinned_nodes(keys.render_known_hosts(host_keys, members=["127.0.7.1", "127.0.7.7"])) == ("spare",)
 
 
 def test_worker_nodes_include_the_spare_once_it_is_pinned(tmp_path: Path) -> None:
