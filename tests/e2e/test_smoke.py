@@ -203,6 +203,7 @@ def test_host_rollback_restores_the_previous_generation(cluster: Lab, tmp_path: 
 
 def test_add_worker_joins_a_host_and_adds_one_line(cluster: Lab) -> None:
     before = cluster.inventory.read_text()
+    assert fingerprint(cluster, "spare") in cluster.inv("add-worker", "127.0.7.7").stderr.partition("hint:")[2]
     cluster.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(cluster, "spare"))
     try:
         assert cluster.run("m1", "consul members").count("alive") == 7

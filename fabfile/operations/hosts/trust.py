@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from ...common.errors import RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
@@ -59,6 +61,9 @@ def _trust_hop(cluster: Cluster, host: Host, hop: int, *, fingerprint: str, yes:
     if not yes:
         kind = key.get_name().removeprefix("ssh-").partition("-")[0]
         print_message(f"To compare, run there: ssh-keygen -lf /etc/ssh/ssh_host_{kind}_key.pub")
+    if not (hop or fingerprint or sys.stdin.isatty()):  # the usual hint, --yes alone, would be refused
+        problem = "cannot confirm a host key without a terminal"
+        raise RefusedError(Refusal.TERMINAL_REQUIRED, problem, f"if it is the host's key, add --yes --fingerprint {offered}")
     confirm(f"Does this match the fingerprint on the console of {host.name}?", yes, recorded=False)
     pin_key(file, name, key, replace)
     print_message(f"{host.name}: pinned in {display_path(file)}")
