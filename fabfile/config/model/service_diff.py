@@ -134,7 +134,7 @@ def _describe_alternative(spec: ServiceSpec, service: Service) -> str:
     """Name start-first for a web service that stops first only because of its volumes."""
     if not (spec.in_place and service.all_routes and service.has_only_volume_constraints):
         return ""
-    return "; requests wait meanwhile (`update: start-first` and `writers` avoid that, for uploads and SQLite)"
+    return "; the site pauses meanwhile (`update: start-first` and `writers` avoid that, for uploads and SQLite)"
 
 
 def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) -> str:
