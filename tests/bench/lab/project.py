@@ -8,12 +8,15 @@ from pathlib import Path
 
 import yaml
 
+from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
 from fabfile.session.workspace.services_file import SERVICES_FILE
 from tests.bench.harness import tools
 from tests.bench.harness.measure import run
 from tests.bench.harness.stats import Sample
 from tests.bench.harness.targets import lab_targets, nexus_inventory
+
+_UNRELATED = "unrelated:default"  # the risk of the first deploy, if the lab's services were deployed from Git
 
 
 class BenchProject:
@@ -38,7 +41,12 @@ class BenchProject:
     def deploy(self, text: str) -> None:
         """Deploy `text` as services.yml. Raises NexusError if that fails."""
         (self.directory / SERVICES_FILE).write_text(text, encoding="utf-8")
-        self.inv("service.deploy", "--yes")
+        try:
+            self.inv("service.deploy", "--yes")
+        except NexusError as error:
+            if _UNRELATED not in error.message:
+                raise
+            self.inv("service.deploy", "--yes", "--accept-risk", _UNRELATED)
 
     def inv(self, *arguments: str, check: Callable[[int, str], str] | None = None) -> Sample:
         """Run and measure an `inv` command. `check` is as in `measure.Tool`; by default the exit code must be 0."""
