@@ -56,9 +56,10 @@ def test_interrupted_recovery_does_not_bring_back_a_removed_key(site, monkeypatc
     (file := site.root / "prod.age").write_bytes(export_state(ann.state, "passphrase"))
     set_keys(ann, "ci")
     new = site.operator("ann", network=1)
-    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+    with monkeypatch.context() as patch:
         patch.setattr("fabfile.session.workspace.vault.export.write_atomically", interrupt)
-        import_state(file, new.state, "passphrase", replace=True, new_hosts=True)
+        with pytest.raises(KeyboardInterrupt):
+            import_state(file, new.state, "passphrase", replace=True, new_hosts=True)
     import_state(file, new.state, "passphrase", replace=True, new_hosts=True)
     site.deploy(new)
     assert [*known_keys(new)] == ["ci"]
