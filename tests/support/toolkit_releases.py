@@ -18,6 +18,7 @@ RELEASE_COMMITS = {
     "0.5.0": "263de9cbbc29344f8577bb44d33c87d4ec0e10d9",
     "0.6.0": "7c19b5e1f4a3280494c570e39c3670b3fdbc7587",
     "0.7.0": "b1f9adc91928c3f14de8280d9219ea82341bf48d",
+    "0.8.0": "2c8a2de7fcf4634d638908a70e4b2f26278d82f3",
 }
 # Development versions from before the first release, whose clusters are refused but whose backups still restore.
 BEFORE_FORMATS = "39f0c0e9d4592fdb7545cefbbc4d89481f8742c5"
