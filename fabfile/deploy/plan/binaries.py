@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
+from ...common.errors import ArtifactUnavailableError
 from ...common.formatting import Reporter
 from ...config.model.cluster import Arch, BinarySource, Cluster, Host
 from ...session.artifacts import binaries
@@ -58,9 +59,9 @@ def resolve_binaries(
     )
     for program in _BACKUP_BINARIES:
         if arches := _architectures(hosts_running(program, cluster, selected), facts):
-            chosen = cluster.backup_versions.get(program) or versions.get(program)
-            version = chosen or _initial_version(program, arches[0], facts, cache, report)
-            builds[program] = binaries.resolve_binaries(program, BinarySource(version), arches, cache, None, report)
+            builds[program] = _resolve_backup_program(
+                program, cluster, arches, facts, recorded=versions.get(program), cache=cache, report=report
+            )
     record_installed_versions(state, cluster, builds, facts)
     return builds
 
@@ -94,6 +95,35 @@ def _retained_versions(cluster: Cluster, facts: Mapping[str, Facts], state: Stat
     if cluster.is_lab or has_seen_cluster(state.path):
         return state.versions()
     return {program: version for program, version in state.versions().items() if _may_be_installed(program, cluster, facts)}
+
+
+def _resolve_backup_program(
+    program: BackupProgram,
+    cluster: Cluster,
+    arches: Sequence[Arch],
+    facts: Mapping[str, Facts],
+    *,
+    recorded: str | None,
+    cache: Path,
+    report: Reporter,
+) -> Mapping[Arch, Artifact]:
+    """Return the cluster's version, or another pinned one if that is unreachable and no host's binary would be replaced.
+
+    hosts.yml cannot name a file for these programs, so one unreachable site would otherwise block `recover`.
+    """
+    requested = cluster.backup_versions.get(program)
+    version = requested or recorded or _initial_version(program, arches[0], facts, cache, report)
+    try:
+        return binaries.resolve_binaries(program, BinarySource(version), arches, cache, None, report)
+    except ArtifactUnavailableError as error:
+        if requested or any(host.name not in facts for host in hosts_running(program, cluster, cluster.hosts)):
+            raise
+        builds = binaries.resolve_binaries(program, BinarySource(), arches, cache, None, report, fallback=True)
+        deployed = {checksum for fact in facts.values() for checksum in _deployed_checksums(program, fact)}
+        if not deployed <= {artifact.sha256 for artifact in builds.values()}:
+            raise
+        report(f"warning: {error.message}; using {builds[arches[0]].version_text} instead")
+        return builds
 
 
 def _initial_version(program: BackupProgram, arch: Arch, facts: Mapping[str, Facts], cache: Path, report: Reporter) -> str:

@@ -131,3 +131,38 @@ def test_upgrade_of_a_backup_program_lasts_once_it_is_deployed(site: Site) -> No
     assert site.plan(site.cluster()) == OLD, "the upgrade was declined"
     site.deploy(upgraded)
     assert site.plan(site.cluster()) == {**OLD, "restic": NEW["restic"]}
+
+
+def lose_old_restic(site: Site, server: Server) -> None:
+    """Deploy, and continue on a machine that can download only another build of restic."""
+    site.deploy(site.cluster())
+    site.set_defaults(NEW)
+    Vault(site.state.path).save(replace(Vault(site.state.path).ensure(site.cluster()), management="token"))
+    server.files = {path: archive for path, archive in server.files.items() if not path.startswith("/restic_0.1.0")}
+
+
+def test_recovery_installs_another_restic_if_the_recorded_one_is_unreachable(site: Site, server: Server) -> None:
+    lose_old_restic(site, server)
+    site.facts["h1"] = bare_facts()
+    builds = site.resolve(site.cluster())
+    assert site.plan(site.cluster()) == {**OLD, "restic": NEW["restic"]}
+    assert site.state.versions() == OLD, "nothing is installed yet"
+    site.facts["h1"] = facts_for(Manifest(files=(File(PATHS["restic"], builds["restic"]["amd64"].sha256),)))
+    assert site.plan(site.cluster()) == {**OLD, "restic": NEW["restic"]}, "an interrupted recovery continues"
+    assert site.state.versions()["restic"] == NEW["restic"]
+
+
+def test_unreachable_release_does_not_replace_an_installed_program(site: Site, server: Server) -> None:
+    lose_old_restic(site, server)
+    cluster = site.cluster(hosts=("h1", "h2"))
+    with pytest.raises(ArtifactUnavailableError):
+        site.plan(cluster)
+    with pytest.raises(ArtifactUnavailableError):  # `host.replace` probes only the new machine before it removes the old one
+        resolve_binaries(cluster, [cluster.host("h2")], {"h2": bare_facts()}, site.state, discard_output)
+
+
+def test_upgrade_to_an_unreachable_release_fails(site: Site, server: Server) -> None:
+    lose_old_restic(site, server)
+    site.facts["h1"] = bare_facts()
+    with pytest.raises(ArtifactUnavailableError):
+        site.plan(replace(site.cluster(), backup_versions={"restic": OLD["restic"]}))
