@@ -27,12 +27,14 @@ from ..session.network.packages import require_available
 from ..session.network.timing import Distance
 from ..session.state.operations import ClusterVault, push_inventory, push_state
 from ..session.state.recovery import describe_recovery
+from ..session.workspace.state import StateDirectory
 from .data_risks import refuse_unplanned_risks
 from .delivery.plan import unavailable_warnings
 from .delivery.progress import ProgressListener
 from .delivery.service_files import prune_service_files
 from .plan import observe
 from .plan.binaries import vulnerability_warnings
+from .plan.caddy_changes import describe_caddy_changes
 from .plan.checks import check_host_requirements
 from .plan.model import ClusterPlan, DeployPlan, Observation
 from .plan.planner import cluster_warnings, plan_cluster
@@ -71,6 +73,8 @@ def prepare_cluster(
     supply = plan_published_supply(session, selected, facts, observed.published, plan.secrets, except_app)
     plan = replace(plan, supply=supply, starts_upgrade=observe.check_consul_upgrade(session, plan))
     print_warnings(vulnerability_warnings(plan.binaries), cluster_warnings(plan))
+    if caddy := next(iter(plan.binaries.get("caddy", {}).values()), None):
+        print_warnings(describe_caddy_changes(StateDirectory(cluster.state).versions().get("caddy"), caddy.version_text))
     if observed.published:
         print_warnings(new_balancer_warnings(cluster, observed.published, plan.host_plans))
     print_warnings(unavailable_warnings(supply.artifacts.unavailable))

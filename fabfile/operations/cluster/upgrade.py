@@ -16,12 +16,10 @@ from ...health.queries import fetch_consul_versions
 from ...session.artifacts import binaries
 from ...session.artifacts.checksums import parse_checksums
 from ...session.artifacts.model import BackupProgram, ConfigurableProgram, check_against_pins, checksum_list_url
-from ...session.console.output import print_message, print_warnings
+from ...session.console.output import print_message
 from ...session.context import Session
 from ...session.workspace.editing import read_config_text
 from ...session.workspace.hosts_file import set_binary, with_binary
-from ...session.workspace.state import StateDirectory
-from .caddy_changes import describe_caddy_changes
 
 
 def check_upgrade(
@@ -92,8 +90,6 @@ def run_upgrade(
 ) -> None:
     """Deploy the new version. hosts.yml is updated on confirmation, so any later deploy completes an interrupted upgrade."""
     refuse_outdated_hosts(cluster)
-    if program == "caddy":
-        print_warnings(describe_caddy_changes(StateDirectory(cluster.state).versions().get("caddy"), desired.version or ""))
     upgraded = replace(
         cluster.with_binary(program, desired), text=with_binary(cluster.text, cluster.source, program, desired)
     )

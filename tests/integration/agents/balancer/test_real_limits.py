@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from fabfile.operations.cluster.caddy_changes import describe_caddy_changes
+from fabfile.deploy.plan.caddy_changes import describe_caddy_changes
 from tests.integration.agents.balancer.test_real_caddy import balancer_settings
 from tests.support.caddy.binaries import CURRENT, OLDEST, caddy_binary, caddy_version
 from tests.support.caddy.config_reader import route
