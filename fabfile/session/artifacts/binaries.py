@@ -279,7 +279,7 @@ def _unreachable_hint(program: Program, desired: ClusterBinarySource, cache: Pat
 
 
 def identify_version(program: Program, arch: Arch, installed: Collection[str], cache: Path, report: Reporter) -> str | None:
-    """Return the version of the pinned build whose binary has one of the `installed` SHA-256 sums, or None.
+    """Return the version of the pinned build whose binary has one of the `installed` checksums, or None.
 
     Only the archives' checksums are pinned, so builds are downloaded until one matches. Cached ones are tried first.
 

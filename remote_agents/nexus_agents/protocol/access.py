@@ -215,7 +215,7 @@ class SecretsQuery:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RouteSecrets:
-    """The names of the secrets whose current values a published route has. If it has an earlier value, there is none.
+    """The names of the secrets whose current values a published route has. One with an earlier value is omitted.
 
     Attributes:
         passwords: For each user in `basic_auth`.

@@ -285,7 +285,7 @@ def test_kept_password_follows_its_secret():
 @pytest.mark.parametrize(
     ("others", "value"), [({"bob": "OTHER"}, "another one"), ({}, "x" * 100)], ids=["unknown", "too long"]
 )
-def test_kept_password_without_a_usable_successor_admits_nobody(others, value):
+def test_kept_password_without_a_usable_successor_admits_no_client(others, value):
     vault = with_secrets(VAULT, "shop", {"OTHER": "bob's password"})
     first = deploy(EMPTY, shop(1, basic_auth={"ann": "PASSWORD", **others}), vault)
     rotated = with_secrets(vault, "shop", {"PASSWORD": value})
