@@ -10,6 +10,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import yaml
 
 from fabfile.chaos.runner.load import LoadGenerator
 from fabfile.lab.compose import container_name
@@ -93,7 +94,8 @@ def test_killed_consul_upgrade_resumes_and_loses_no_request(services_lab: Lab, t
     assert not load.failed(), load.failed()[:5]
     checksum = hashlib.sha256(build.read_bytes()).hexdigest()
     assert {lab.run(host, "sha256sum </usr/local/bin/consul").split()[0] for host in HOSTS} == {checksum}
-    assert any(line.startswith("consul: {version: ") for line in lab.inventory.read_text().splitlines())
+    version = lab.run("m1", "consul version").split()[1].removeprefix("v")
+    assert yaml.safe_load(lab.inventory.read_text())["consul"] == {"version": version, "binary": str(build)}
     assert "-upgrade.snap" in lab.inv_ok("snapshot.list")
     assert "PASS" in lab.inv_ok("verify", "--history")
     assert lab.inv("plan").returncode == 0
