@@ -282,7 +282,7 @@ def version_validator(program: str, oldest: tuple[int, int, int]) -> Validator:
     @validator({**STRING_JSON_SCHEMA, "pattern": r"^[0-9]+\.[0-9]+\.[0-9]+$"}, f"{minimum} or later, in quotes")
     def validate(value: object) -> str:
         if not re.fullmatch(r"(0|[1-9][0-9]{0,3})(\.(0|[1-9][0-9]{0,3})){2}", validate_string(value)):
-            raise Invalid("is not a version of the form X.Y.Z, such as 1.22.7")
+            raise Invalid(f"is not a version of the form X.Y.Z, such as {minimum}")
         if tuple(int(n) for n in validate_string(value).split(".")) < oldest:
             raise Invalid(f"is too old: the oldest supported {program} version is {minimum}")
         return validate_string(value)

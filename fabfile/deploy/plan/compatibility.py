@@ -14,6 +14,8 @@ from ...session.artifacts.model import parse_version
 
 _LAST_1X_MINOR = 22  # Consul 2.0 follows 1.22
 _MAX_MINOR_STEP = 2  # minor versions per upgrade
+# The last free release of each minor version that an upgrade can pass through, but that has no pinned checksum.
+_UNPINNED_STEPS = ("1.10.12", "1.11.11", "1.12.9", "1.13.9", "1.14.11", "1.15.10", "1.16.6")
 
 
 def check_consul_version_change(
@@ -64,8 +66,8 @@ def check_upgrade_path(running: Collection[str], desired: str, released: Collect
         steps = upgrade_steps(oldest, desired, released)
         first = steps[0]
         step_hint = f"first: inv upgrade consul {first}"
-        if first not in released:  # only the minor version is known
-            step_hint = f"{first} has no pinned checksum: download a release of it, then run inv upgrade consul ./FILE"
+        if first not in released:
+            step_hint += " --checksum FILE"
         raise RefusedError(
             Refusal.CONSUL_UPGRADE_TOO_LARGE,
             f"Consul can be upgraded by at most two minor versions at a time: {' → '.join([oldest, *steps])}",
@@ -76,12 +78,12 @@ def check_upgrade_path(running: Collection[str], desired: str, released: Collect
 def upgrade_steps(running: str, desired: str, released: Collection[str]) -> tuple[str, ...]:
     """Return the versions to upgrade through, ending with `desired`.
 
-    Each step is the newest known release of its minor version, or just the minor version (`1.10`) if none is known.
+    Each step is the newest known release of its minor version, or just the minor version (`2.2`) if none is known.
     """
     steps = []
     index, target_index = _minor_index(running) + _MAX_MINOR_STEP, _minor_index(desired)
     while index < target_index:
-        candidates = [version for version in released if _minor_index(version) == index]
+        candidates = [version for version in (*released, *_UNPINNED_STEPS) if _minor_index(version) == index]
         minor = f"1.{index}" if index <= _LAST_1X_MINOR else f"2.{index - _LAST_1X_MINOR - 1}"
         steps.append(max(candidates, key=parse_version) if candidates else minor)
         index += _MAX_MINOR_STEP

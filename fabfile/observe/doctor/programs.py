@@ -56,8 +56,14 @@ def _upgrade_command(diagnostics: Diagnostics, program: str, target: str) -> str
     installed, default = diagnostics.versions[program]
     pinned = diagnostics.pinned_versions.get(program, ())
     version = upgrade_steps(installed, target, pinned)[0] if program == "consul" else target
+    if _is_local_binary(diagnostics, program):  # `upgrade` does not replace it with a download, as it may be a custom build
+        return f"inv upgrade {program} ./{program}-{version}"
     if version == default or version in pinned:
         return f"inv upgrade {program} {version}"
-    if version != target:  # only the minor version of this step is known
-        version += ".PATCH"
     return f"inv upgrade {program} {version} --checksum FILE"
+
+
+def _is_local_binary(diagnostics: Diagnostics, program: str) -> bool:
+    cluster = diagnostics.health.cluster
+    source = {"consul": cluster.consul, "caddy": cluster.caddy}.get(program)
+    return source is not None and source.file is not None

@@ -296,7 +296,7 @@ def unpinned_version_error(program: Program, version: str, arch: Arch, pins: Pin
     hint = f"use one of these versions: inv upgrade {program} {nearest[-1]}"
     if program in _CHECKSUM_LISTS:
         hint = (
-            f"use one of these, or download {checksum_list_url(program, version, pins)}\n"
+            f"download {checksum_list_url(program, version, pins)}\n"
             f"and run inv upgrade {program} {version} --checksum FILE\n"
             f"for a local binary, set `{program}: {{binary: FILE}}` in hosts.yml"
         )

@@ -57,7 +57,7 @@ def test_outdated_reports_and_upgrade_refuses_large_version_jump(services_lab: L
     assert {line["kind"] for line in items} <= {"consul", "caddy", "packages", "image", "unknown"}, items
     result = lab.inv("upgrade", "consul", "2.0.2", "--yes")
     if "1.8.7" in result.stderr:
-        assert (result.returncode, "1.8.7 → 1.10 →" in result.stderr) == (1, True), result.stderr
+        assert (result.returncode, "1.8.7 → 1.10.12 →" in result.stderr) == (1, True), result.stderr
         assert "consul:" not in lab.inventory.read_text()
 
 

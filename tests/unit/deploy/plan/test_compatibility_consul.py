@@ -29,10 +29,9 @@ def test_supported_upgrade_is_accepted(running: str, desired: str) -> None:
 
 
 def test_upgrade_steps_use_newest_pinned_releases() -> None:
-    """A step without a pinned checksum is named by its minor version."""
     assert upgrade_steps("1.17.3", "1.22.7", RELEASED) == ("1.19.2", "1.21.5", "1.22.7")
     assert upgrade_steps("1.20.6", "2.0.2", RELEASED) == ("1.22.7", "2.0.2")
-    assert upgrade_steps("1.8.7", "1.22.7", RELEASED) == ("1.10", "1.12", "1.14", "1.16", "1.18.2", "1.20.6", "1.22.7")
+    assert upgrade_steps("1.8.7", "1.20.6", RELEASED) == ("1.10.12", "1.12.9", "1.14.11", "1.16.6", "1.18.2", "1.20.6")
 
 
 def test_too_large_upgrade_is_refused_with_first_step() -> None:
@@ -41,7 +40,7 @@ def test_too_large_upgrade_is_refused_with_first_step() -> None:
     assert caught.value.hint == "first: inv upgrade consul 1.19.2"
     with refused(Refusal.CONSUL_UPGRADE_TOO_LARGE) as caught:
         check_upgrade_path(["1.8.7"], "1.22.7", RELEASED)
-    assert caught.value.hint.startswith("1.10 has no pinned checksum")
+    assert caught.value.hint == "first: inv upgrade consul 1.10.12 --checksum FILE"
 
 
 def test_server_downgrade_is_refused() -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
+from fabfile.config.model.cluster import BinarySource
 from fabfile.config.model.postgres import ENGINE, VERSION_VARIABLE
 from fabfile.observe.doctor.diagnose import diagnose
 from fabfile.observe.doctor.outdated import OutdatedItem, find_outdated
@@ -39,7 +41,7 @@ def program_items(program: Program, installed: str, default: str) -> tuple[Outda
         ("1.21.5", "2.0.4"),
         ("1.20.6", "1.22.7"),
         ("1.17.3", "1.19.2"),
-        ("1.8.7", "1.10.PATCH --checksum FILE"),
+        ("1.8.7", "1.10.12 --checksum FILE"),
     ],
 )
 def test_unsupported_consul_has_its_next_upgrade(installed: str, step: str) -> None:
@@ -52,6 +54,13 @@ def test_each_vulnerability_has_the_upgrade_that_fixes_it() -> None:
     assert hints == ["inv upgrade consul 2.1.0"] * 2 + ["inv upgrade consul 2.1.1 --checksum FILE"]
     assert [item.hint for item in program_items("consul", "2.1.0", "2.1.0")] == hints[-1:]
     assert program_items("consul", "2.1.1", "2.1.0") == ()
+
+
+def test_local_binary_is_upgraded_with_another_file() -> None:
+    diagnostics = make_diagnostics(versions={"caddy": ("2.11.2", "2.11.9")})
+    cluster = diagnostics.health.cluster.with_binary("caddy", BinarySource(file=Path("/opt/caddy")))
+    items = find_outdated(replace(diagnostics, health=replace(diagnostics.health, cluster=cluster)), {}, {})
+    assert {item.hint for item in items} == {"inv upgrade caddy ./caddy-2.11.9"}
 
 
 def test_older_patch_release_still_gets_fixes() -> None:
