@@ -10,6 +10,7 @@ from nexus_agents.protocol.host_health import is_snapshot_overdue
 from ....health.problems import Severity
 from ....session.facts.paths import AGENT_ZIPAPP
 from ..model import Check, Diagnostics, Issue, host_exec_steps
+from ..postgres_support import UPGRADE_GUIDE, unsupported_databases
 from ..programs import find_old_programs, find_vulnerable_programs
 from .hosts import is_locked
 
@@ -67,6 +68,11 @@ def _check_vulnerabilities(diagnostics: Diagnostics) -> Iterator[Issue]:
 def _check_program_versions(diagnostics: Diagnostics) -> Iterator[Issue]:
     for problem in find_old_programs(diagnostics):
         yield Issue((), {"description": problem.text}, hint=problem.command)
+
+
+def _check_database_versions(diagnostics: Diagnostics) -> Iterator[Issue]:
+    for description in unsupported_databases(diagnostics.specs.values(), diagnostics.now):
+        yield Issue((), {"description": description})
 
 
 def _check_agent_versions(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -213,6 +219,14 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         "{description}",
         "docs/guides/upgrade.md",
         _check_program_versions,
+    ),
+    Check(
+        "database versions",
+        "each database's major version of PostgreSQL still gets fixes",
+        Severity.RISK,
+        "{description}",
+        UPGRADE_GUIDE,
+        _check_database_versions,
     ),
     Check(
         "agents",

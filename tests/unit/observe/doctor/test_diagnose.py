@@ -542,6 +542,7 @@ def test_check_reports_problem_with_severity_and_text(
 def test_every_check_has_a_test_case() -> None:
     """A new check of doctor's own needs an entry in CASES."""
     covered = {case[1] for case in CASES} | {kind.value.name for kind in ProblemKind}
+    covered |= {"database versions"}  # in test_outdated.py
     covered |= {"any host"}  # it has its own test below
     covered |= {"host failure", "database distance"}  # in test_outages.py
     covered |= {"environment memory", "overcommitted"}  # in tests/unit/config/placement/test_capacity.py

@@ -86,8 +86,10 @@ def test_outdated_agents_packages_and_kernel_are_listed_per_host() -> None:
 
 def test_unsupported_postgres_is_listed() -> None:
     specs = {"db": make_spec("db", engine=ENGINE, env={VERSION_VARIABLE: "14"})}
-    items = find_outdated(replace(make_diagnostics(), specs=specs, now=1_800_000_000.0), {}, {})
-    assert [item.text for item in items if item.kind == "postgres"] == ["db: PostgreSQL 14 gets no more fixes"]
+    diagnostics = replace(make_diagnostics(), specs=specs, now=1_800_000_000.0)
+    expected = ["db: PostgreSQL 14 gets no more fixes"]
+    assert [item.text for item in find_outdated(diagnostics, {}, {}) if item.kind == "postgres"] == expected
+    assert [finding.text for finding in diagnose(diagnostics).findings if finding.check == "database versions"] == expected
 
 
 def test_deferred_units_are_listed_with_the_command_that_restarts_them() -> None:
