@@ -23,12 +23,14 @@ _CHANGES: tuple[tuple[VersionNumbers, str], ...] = (
     ),
     ((2, 11, 8), "no longer redirects a static file's path with a trailing slash, such as /about.html/"),
 )
+_RESTART = "the load balancers restart Caddy one at a time, and each fails its requests for about a second"
 
 
 def describe_caddy_changes(current: str | None, desired: str) -> list[str]:
-    """Return a warning for each change between two versions such as `2.11.2`. If `current` is unknown, none is omitted."""
+    """Return the warnings for a change between two versions such as `2.11.2`. If `current` is unknown, none is omitted."""
     before, after = _parse_version(current or ""), _parse_version(desired)
-    return [f"Caddy {desired} {change}" for since, change in _CHANGES if before < since <= after]
+    changes = [f"Caddy {desired} {change}" for since, change in _CHANGES if before < since <= after]
+    return changes if before == after else [_RESTART, *changes]
 
 
 def _parse_version(text: str) -> tuple[int, ...]:

@@ -36,6 +36,11 @@ def test_only_the_changes_between_both_versions_are_listed(current: str | None, 
     assert [topic for warning in warnings for topic in ALL if topic in warning] == topics
 
 
+@pytest.mark.parametrize(("desired", "restarts"), [("2.11.8", True), ("2.11.9", False), ("2.11.10", True)])
+def test_restart_is_announced_for_any_other_version(desired: str, restarts: bool) -> None:
+    assert ["restart" in warning for warning in describe_caddy_changes("2.11.9", desired)] == [True] * restarts
+
+
 @pytest.mark.parametrize(("current", "is_warned"), [("2.11.2", True), ("2.11.4", False)])
 def test_every_plan_that_changes_caddy_warns(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], current: str, is_warned: bool
