@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from ..importers.model import as_mapping
 from . import packages
 from .repository import Repository
 
@@ -19,10 +20,16 @@ _CURRENT_NODE = 26  # only a release with long-term support
 _LAST_PYTHON_FOR_PINS = {
     7: {"django": "1", "flask": "0"},
     8: {"flask": "1"},
-    9: {"django": r"2|3\.[01]"},
-    10: {"django": r"3|4\.0", "flask": r"2\.[01]", "pydantic": r"1\.\d"},
-    11: {"django": r"4\.1", "flask": "2", "pydantic": "1"},
-    12: {"django": r"4|5\.0", "pydantic": r"2\.[0-7]", "psycopg2-binary": r"2\.9\.\d", "numpy": "1"},
+    9: {"django": r"2|3\.[01]", "pillow": r"8\.[0-2]"},
+    10: {"django": r"3|4\.0", "flask": r"2\.[01]", "pillow": r"8|9\.[01]", "pydantic": r"1\.\d"},
+    11: {"django": r"4\.1", "flask": "2", "pillow": "9", "pydantic": "1"},
+    12: {
+        "django": r"4|5\.0",
+        "numpy": "1",
+        "pillow": r"10\.[0-3]",
+        "psycopg2-binary": r"2\.9\.\d",
+        "pydantic": r"2\.[0-7]",
+    },
     13: {
         "asyncpg": r"0\.(2\d|30)",
         "django": r"5\.1|5\.2\.[0-7]",
@@ -52,6 +59,7 @@ _PYTHON_PIN = r"""(?<![\w-]){name}(?:\[[\w,-]*\])?["']? *(?:= *["'])?[=~]= *(?:{
 # The URL or the key of a locked package, but not of its type declarations.
 _NODE_PIN = r"(?<![\w-])(?<!@types/){name}(?:/-/{name}-|@|@npm:)(?:{version})\b"
 _NODE_LOCK_FILES = ("package-lock.json", "yarn.lock", "pnpm-lock.yaml", "bun.lock")
+_NODE_CODENAMES = {"fermium": 14, "gallium": 16, "hydrogen": 18, "iron": 20, "jod": 22, "krypton": 24}  # as in `lts/iron`
 
 
 def python_version(repository: Repository) -> str:
@@ -60,6 +68,8 @@ def python_version(repository: Repository) -> str:
     for name in (".python-version", "runtime.txt"):
         if named := re.search(r"3\.\d+", repository.read(name)):
             return named[0]
+    if named := re.match(r"3\.\d+", _tool_version(repository, "python")):
+        return named[0]
     if named := re.search(r"""python(?:-version)? *= *["'](?:==|~=?)?(3\.\d+)""", requirements):
         return named[1]
     pins = f"{requirements}\n{_locked_python_pins(repository)}"
@@ -70,18 +80,38 @@ def python_version(repository: Repository) -> str:
 
 def node_version(repository: Repository) -> str:
     """Return the major version that the project names, or else the newest that its range and its lock file permit."""
-    for name in (".nvmrc", ".node-version"):
-        if named := re.match(r"v?(\d{1,3})", repository.read(name)):
+    for text in (repository.read(".nvmrc"), repository.read(".node-version"), _tool_version(repository, "node(?:js)?")):
+        if named := re.match(r"v?(\d{1,3})", text):
             return named[1]
+        if (named := re.match(r"lts[/-](\w+)", text.lower())) and named[1] in _NODE_CODENAMES:
+            return str(_NODE_CODENAMES[named[1]])
     engine = re.search(r'"node"\s*:\s*"([^"]*)', repository.read("package.json"))
     declared = engine[1] if engine else ""
     if named := re.match(r"[\^~]?(\d{1,3})", declared):
         return named[1]
-    locked = "\n".join(map(repository.scan, _NODE_LOCK_FILES))
+    locked = "\n".join(map(repository.scan, _NODE_LOCK_FILES)).strip() or _declared_node_pins(repository)
     newest = _last_for_pins(_LAST_NODE_FOR_PINS, _NODE_PIN, locked) or _CURRENT_NODE
     version = _within(declared.rpartition("||")[2], newest)
     has_no_long_term_support = version % 2 and version < newest
     return str(_within(re.sub(r"<.*", "", declared), version - 1) if has_no_long_term_support else version)
+
+
+def _tool_version(repository: Repository, tool: str) -> str:
+    """Return the version that asdf's `.tool-versions` has for the tool, which is a pattern, or an empty string."""
+    line = re.search(rf"(?m)^{tool}[ \t]+(\S+)", repository.read(".tool-versions"))
+    return line[1] if line else ""
+
+
+def _declared_node_pins(repository: Repository) -> str:
+    """Return the dependencies in package.json as `NAME@VERSION`, with the newest version that each one permits."""
+    package = packages.read_json(repository, "package.json")
+    declared = {**as_mapping(package.get("dependencies")), **as_mapping(package.get("devDependencies"))}
+    pins = []
+    for name, wanted in declared.items():
+        version = re.sub(r"^\^(\d+).*", r"\1.999.999", str(wanted))
+        version = re.sub(r"^~(\d+\.\d+).*", r"\1.999", version)
+        pins.append(f"{name}@{version}")
+    return "\n".join(pins)
 
 
 def _locked_python_pins(repository: Repository) -> str:

@@ -25,6 +25,10 @@ def locked(name: str, *versions: str) -> str:
     return "".join(f'[[package]]\nname = "{name}"\nversion = "{version}"\n' for version in versions)
 
 
+def depends_on_sqlite(declared: str) -> dict[str, str]:
+    return {"package.json": json.dumps({"dependencies": {"better-sqlite3": declared}})}
+
+
 def engines(declared: str) -> dict[str, str]:
     return {"package.json": json.dumps({"engines": {"node": declared}})}
 
@@ -37,6 +41,9 @@ def engines(declared: str) -> dict[str, str]:
         ({"requirements.txt": "Django==5.2.12"}, "3.14"),
         ({"requirements.txt": "psycopg[binary]==3.2.9"}, "3.13"),
         ({"requirements.txt": "Django==4.2", ".python-version": "3.14.1"}, "3.14"),
+        ({"requirements.txt": "Pillow==10.0.0"}, "3.12"),
+        ({"requirements.txt": "Pillow==10.4.0"}, "3.13"),
+        ({"requirements.txt": "django", ".tool-versions": "nodejs 20.3.1\r\npython 3.11.9\r\n"}, "3.11"),
         ({"uv.lock": locked("numpy", "1.26.4", "2.4.0")}, "3.14"),
         ({"poetry.lock": locked("MarkupSafe", "3.0.2")}, "3.13"),
         ({"Pipfile.lock": '{"default": {"pillow": {"hashes": [], "version": "==11.1.0"}}}'}, "3.13"),
@@ -63,6 +70,13 @@ def test_python_is_the_newest_that_the_project_permits(tmp_path: Path, files: di
         ({".nvmrc": "v22.1.0", **engines(">=18")}, "22"),
         ({"package-lock.json": '"resolved": "https://example.org/jwa/-/jwa-1.4.1.tgz"'}, "24"),
         ({"package-lock.json": '"resolved": "https://example.org/jwa/-/jwa-1.4.2.tgz"'}, "26"),
+        ({".nvmrc": "lts/iron\n"}, "20"),
+        ({".nvmrc": "lts/*"}, "26"),
+        ({".tool-versions": "python 3.11.9\nnodejs 22.3.1\n"}, "22"),
+        (depends_on_sqlite("^9.4.0"), "22"),
+        (depends_on_sqlite("~12.4.1"), "24"),
+        (depends_on_sqlite("^12.4.1"), "26"),
+        (depends_on_sqlite(">=9") | {"pnpm-lock.yaml": "  better-sqlite3@12.10.0:"}, "26"),
         ({"pnpm-lock.yaml": "  better-sqlite3@11.10.0:"}, "22"),
         ({"pnpm-lock.yaml": "  '@types/better-sqlite3@7.6.13':\n  better-sqlite3@12.10.0:"}, "26"),
         ({"yarn.lock": '"@types/better-sqlite3/-/better-sqlite3-7.6.13.tgz"'}, "26"),
