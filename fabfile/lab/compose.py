@@ -15,6 +15,9 @@ PROJECT = "nexus-lab"
 SUBNET = "198.18.7.0/24"
 TUN_DEVICE_RULE = "c 10:200 rwm"  # /dev/net/tun, which init.sh creates
 _LOOP_DEVICE_RULES = ("b 7:* rwm", "c 10:237 rwm")  # for the images of standby volumes; init.sh creates these too
+# Go sizes its scheduler for the whole machine, which all nodes share. Its idle threads then spin after each packet, and
+# starve a small machine until Consul's probes time out. With this setting, a node behaves like a server with one core.
+_NODE_COMMAND = ("/usr/local/sbin/nexus-lab-init", "systemd.setenv=GOMAXPROCS=1")
 SPARE = "spare"
 ROUTER = "router"  # the container that joins the clouds
 ORACLE_NODE = "m2"  # with clouds, it has the firewall rules of Oracle Cloud's images
@@ -150,6 +153,7 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         "pull_policy": "never",
         "container_name": container_name(node.name),
         "hostname": node.name,
+        "command": list(_NODE_COMMAND),
         "environment": {"container": "docker"},  # tells systemd that it runs in a container
         # Avoid `privileged`: it fails if the machine lacks a capability, and exposes the machine's devices to every
         # node. SYS_RESOURCE is the capability that a machine may lack, and the nodes do not need it.
