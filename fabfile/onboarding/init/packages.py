@@ -49,18 +49,22 @@ def python_requirements(repository: Repository) -> str:
     return re.sub(r"#.*", "", text).lower().replace("_", "-")
 
 
+def node_dependencies(repository: Repository) -> dict[str, Any]:
+    """Return the declared version of each dependency in package.json, including those for development."""
+    package = read_json(repository, "package.json")
+    return {**as_mapping(package.get("dependencies")), **as_mapping(package.get("devDependencies"))}
+
+
 def read_dependencies(repository: Repository) -> frozenset[str]:
     """Return the direct dependencies in all languages. A Go module is named by its last two parts, such as `lib/pq`."""
-    package = read_json(repository, "package.json")
+    node = node_dependencies(repository)
     python = re.findall(
         r"""(?m)(?:^[^\w\n]*?|["'])([a-z][a-z0-9.-]*)\s*(?=[\[<>=~!;"'@]|$)""", python_requirements(repository)
     )
     ruby = re.findall(r"""(?m)^[ \t]*gem\s+["']([\w-]+)""", repository.read("Gemfile"))
     go = re.findall(r"(?m)(?<![\w.-])([\w.-]+/[\w.-]+?)(?:/v\d+)? v\S+\s*$", repository.read("go.mod"))
     go += (match[1] for _, match in repository.search(_GO_DRIVER_IMPORT))  # go.mod may list it as indirect
-    return frozenset(
-        (*python, *ruby, *go, *as_mapping(package.get("dependencies")), *as_mapping(package.get("devDependencies")))
-    )
+    return frozenset((*python, *ruby, *go, *node))
 
 
 def workspace_dependencies(repository: Repository) -> frozenset[str]:

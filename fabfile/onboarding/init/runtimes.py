@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from ..importers.model import as_mapping
 from . import packages
 from .repository import Repository
 
@@ -104,10 +103,8 @@ def _tool_version(repository: Repository, tool: str) -> str:
 
 def _declared_node_pins(repository: Repository) -> str:
     """Return the dependencies in package.json as `NAME@VERSION`, with the newest version that each one permits."""
-    package = packages.read_json(repository, "package.json")
-    declared = {**as_mapping(package.get("dependencies")), **as_mapping(package.get("devDependencies"))}
     pins = []
-    for name, wanted in declared.items():
+    for name, wanted in packages.node_dependencies(repository).items():
         version = re.sub(r"^\^(\d+).*", r"\1.999.999", str(wanted))
         version = re.sub(r"^~(\d+\.\d+).*", r"\1.999", version)
         pins.append(f"{name}@{version}")
