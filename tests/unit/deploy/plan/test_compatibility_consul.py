@@ -31,7 +31,8 @@ def test_supported_upgrade_is_accepted(running: str, desired: str) -> None:
 def test_upgrade_steps_use_newest_pinned_releases() -> None:
     assert upgrade_steps("1.17.3", "1.22.7", RELEASED) == ("1.19.2", "1.21.5", "1.22.7")
     assert upgrade_steps("1.20.6", "2.0.2", RELEASED) == ("1.22.7", "2.0.2")
-    assert upgrade_steps("1.8.7", "1.20.6", RELEASED) == ("1.10.12", "1.12.9", "1.14.11", "1.16.6", "1.18.2", "1.20.6")
+    unpinned = ("1.10.12", "1.12.9", "1.14.11", "1.16.6")
+    assert upgrade_steps("1.8.7", "1.22.7", RELEASED) == (*unpinned, "1.18.2", "1.20.6", "1.22.7")
 
 
 def test_too_large_upgrade_is_refused_with_first_step() -> None:
