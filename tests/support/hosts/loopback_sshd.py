@@ -222,3 +222,13 @@ def make_remote(server: Sshd, directory: Path) -> Remote:
     remote = Remote(cluster, host)
     remote.is_format_checked = True  # so that the server sees only the commands of the test
     return remote
+
+
+def write_project(manager: Sshd, directory: Path) -> None:
+    """Write a hosts.yml whose only host, m1, is `manager`, and a known_hosts with its key."""
+    (directory / "known_hosts").write_text(manager.known_hosts_line)
+    (directory / "hosts.yml").write_text(
+        "cluster: c\n"
+        f"defaults: {{user: root, key: {client_key(directory).name}, known_hosts: known_hosts, ssh_config: none}}\n"
+        f"hosts:\n  m1: {{ssh: 127.0.0.1, port: {manager.port}, roles: [manager, worker]}}\n"
+    )
