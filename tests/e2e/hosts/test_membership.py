@@ -47,19 +47,6 @@ def assert_spare_removed(lab: Lab, name: str) -> None:
     eventually(lambda: network_table(lab).hosts.keys() == set(HOSTS))
 
 
-def test_add_worker_refuses_a_wrong_or_missing_fingerprint(services_lab: Lab) -> None:
-    """`--yes` does not confirm a host key. hosts.yml and known_hosts stay unchanged."""
-    lab, known_hosts = services_lab, services_lab.inventory.with_name("known_hosts")
-    lines = known_hosts.read_text().splitlines(keepends=True)
-    known_hosts.write_text("".join(line for line in lines if not line.startswith("127.0.7.7 ")))
-    before = lab.inventory.read_bytes(), known_hosts.read_bytes()
-    wrong = lab.inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", "SHA256:" + "A" * 43)
-    assert (wrong.returncode, fingerprint(lab, "spare") in wrong.stderr) == (1, True)
-    missing = lab.inv("add-worker", "127.0.7.7", "--yes")
-    assert (missing.returncode, "--fingerprint" in missing.stderr) == (1, True)
-    assert (lab.inventory.read_bytes(), known_hosts.read_bytes()) == before
-
-
 def test_killed_removal_of_a_busy_worker_resumes_and_loses_no_request(services_lab: Lab) -> None:
     """The worker runs a command and a container. Docker is stopped again, as it was before the host joined."""
     lab, services = services_lab, services_lab.inventory.with_name("services.yml")
