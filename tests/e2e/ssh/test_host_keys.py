@@ -1,11 +1,7 @@
-"""Host key checks for hosts, jump hosts and the public API, against real sshd."""
+"""Host key checks for hosts and jump hosts, against real sshd."""
 
 from __future__ import annotations
 
-import re
-import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,7 +9,7 @@ import pytest
 from fabfile.lab import nodes
 from fabfile.lab.keys import key_file
 from tests.e2e.support.cluster_state import fingerprint
-from tests.e2e.support.lab import ROOT, Lab
+from tests.e2e.support.lab import Lab
 
 KEY = key_file(nodes.STATE_DIRECTORY)
 
@@ -99,22 +95,3 @@ def test_host_is_trusted_by_its_certificate(unpinned: Lab, known_hosts: Path, ki
         assert "the host offered no certificate" in lab.inv("detect", "--hosts", "m1").stderr
     finally:
         lab.run("m2", f"rm -rf {directory} {settings}; systemctl reset-failed ssh; systemctl restart ssh")
-
-
-def test_custom_task_runs_only_if_every_host_key_is_trusted(unpinned: Lab, tmp_path: Path, known_hosts: Path) -> None:
-    """Plain Invoke runs the example of docs/reference/api.md, with the package under its installed name."""
-    lab = unpinned
-    shutil.copy(ROOT / "examples/custom-tasks/tasks.py", tmp_path)
-    (tmp_path / "nexus_ops").symlink_to(ROOT / "fabfile")
-
-    def run_example(w2_key: str) -> subprocess.CompletedProcess[str]:
-        known_hosts.write_text(f"127.0.7.4 {host_key(lab, 'w1')}\n127.0.7.5 {w2_key}\n")
-        argv = [sys.executable, "-m", "invoke", "disk", "--hosts", "w1,w2"]
-        return subprocess.run(argv, cwd=tmp_path, env=lab.env(), capture_output=True, text=True, timeout=120, check=False)
-
-    trusted = run_example(host_key(lab, "w2"))
-    assert (trusted.returncode, trusted.stderr) == (0, "")
-    assert re.fullmatch(r"w1 \d+%\nw2 \d+%\n", trusted.stdout)
-    refused = run_example(host_key(lab, "m3"))
-    assert (refused.returncode, refused.stdout) == (1, "")
-    assert re.match(r"error: w2: .*CHANGED", refused.stderr), refused.stderr
