@@ -19,6 +19,9 @@ from fabfile.lab.keys import write_if_changed
 from tests.e2e.support import host_events
 from tests.e2e.support.baseline import Baseline, log, program_settings
 from tests.e2e.support.lab import KEEP, RELEASES, Lab
+from tests.e2e.support.postgres_fixtures import database, postgres_cluster
+
+__all__ = ["database", "postgres_cluster"]
 
 _BASELINE = pytest.StashKey[Baseline]()
 _STARTING_POINTS = frozenset({"fresh_lab", "lab", "services_lab"})
@@ -29,13 +32,13 @@ def _starting_points(item: pytest.Item) -> frozenset[str]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Reject modules that mix starting points, and order the others so that a feature needs one first deploy."""
+    """Reject modules that mix starting points, and order the others so that they can share one cluster."""
     by_module: dict[object, set[str]] = {}
     for item in items:
         by_module.setdefault(item.path, set()).update(_starting_points(item))
     if mixed := [f"{path} uses {' and '.join(sorted(used))}" for path, used in by_module.items() if len(used) > 1]:
         raise pytest.UsageError(*mixed)
-    items.sort(key=lambda item: (item.path.parent, sorted(by_module[item.path])))
+    items.sort(key=lambda item: sorted(by_module[item.path]))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -110,15 +113,15 @@ def fresh_lab(baseline: Baseline) -> Lab:
 
 
 @pytest.fixture(scope="module")
-def lab(baseline: Baseline, request: pytest.FixtureRequest) -> Lab:
+def lab(baseline: Baseline) -> Lab:
     """The deployed, healthy cluster without services."""
-    return baseline.cluster(request.path.parent.name, services=False)
+    return baseline.cluster(services=False)
 
 
 @pytest.fixture(scope="module")
-def services_lab(baseline: Baseline, request: pytest.FixtureRequest) -> Lab:
+def services_lab(baseline: Baseline) -> Lab:
     """The deployed, healthy cluster with the services hello (a command) and boxed (a container)."""
-    return baseline.cluster(request.path.parent.name, services=True)
+    return baseline.cluster(services=True)
 
 
 @pytest.fixture
@@ -134,5 +137,5 @@ def _healthy_cluster(request: pytest.FixtureRequest) -> None:
     if used := _starting_points(request.node) - {"fresh_lab"}:
         baseline = request.getfixturevalue("baseline")
         if baseline.destroyed:
-            baseline.cluster(request.path.parent.name, services="services_lab" in used)
+            baseline.cluster(services="services_lab" in used)
         baseline.check_health()

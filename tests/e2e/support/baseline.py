@@ -76,11 +76,11 @@ class Baseline:
     versions: set[str] = field(default_factory=set)
     destroyed: bool = False
     _used: bool = False  # pytest-docker has just created the nodes
-    _contents: tuple[str, bool] | None = None  # (feature, has services) of a reusable cluster
+    _has_services: bool | None = None  # None unless the cluster can be reused
 
     def discard(self) -> None:
         """Make the next module start from new nodes."""
-        self._contents = None
+        self._has_services = None
 
     def new_nodes(self, *, clouds: bool = False) -> Lab:
         """Replace all nodes and the operator's files. Nothing is deployed. `clouds` is the option of `lab.up`."""
@@ -93,14 +93,13 @@ class Baseline:
         self._start_nodes(clouds=clouds)
         return self.lab
 
-    def cluster(self, feature: str, *, services: bool) -> Lab:
+    def cluster(self, *, services: bool) -> Lab:
         """Return the deployed, healthy cluster, with the services hello and boxed if `services` is set.
 
-        The modules of one feature share a cluster. Each feature starts from new nodes, so it behaves the same whether it
-        runs alone or after others. So does a module without services after one with them, which leave accounts and a
-        running Docker behind.
+        The modules of one run share a cluster. A module without services starts from new nodes after one with them, which
+        leave accounts and a running Docker behind.
         """
-        if not self.destroyed and self._contents in ((feature, False), (feature, services)):
+        if not self.destroyed and self._has_services in (False, services):
             self._start_nodes()
             self._deploy(services)
         else:
@@ -108,7 +107,7 @@ class Baseline:
             self.first_deploy = self._deploy(services)
             self.versions.add("Consul " + self.lab.run("m1", "consul version").split()[1].lstrip("v"))
             self.versions.add("Caddy " + self.lab.run("lb1", "caddy version").split()[0].lstrip("v"))
-        self._contents = (feature, services)
+        self._has_services = services
         return self.lab
 
     def check_health(self) -> None:

@@ -1,4 +1,4 @@
-"""The fixtures of the `postgres` parts. Each part has one cluster, because building the members' image takes minutes.
+"""The fixtures of the `postgres` parts. A run has one cluster, because building the members' image takes minutes.
 
 NEXUS_TEST_POSTGRES_HOSTS names the hosts.yml of a run with NEXUS_LAB_KEEP=1, and reuses its cluster.
 """
@@ -14,7 +14,7 @@ from tests.e2e.support.lab import Lab
 from tests.e2e.support.postgres import SECONDS, Postgres
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="session")
 def postgres_cluster(request: pytest.FixtureRequest) -> Postgres:
     if existing := os.environ.get("NEXUS_TEST_POSTGRES_HOSTS"):
         database = Postgres(Lab(Path(existing)))
