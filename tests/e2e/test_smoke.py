@@ -268,6 +268,7 @@ def test_volume_moves_with_its_service(cluster: Lab) -> None:
             cluster.inv_ok("volume.move", volumes.NAME, target, "--yes")
             assert (volumes.volume_host(cluster), service_hosts(cluster, "keeper")) == (target, [target])
             assert volumes.tree(cluster, target) == before
+            cluster.run(source, f"ls -d /var/lib/nexus-volumes/{volumes.NAME}.moved-*")
     finally:
         for name, host in volumes.volumes(cluster):
             eventually(lambda name=name, host=host: volumes.try_remove(cluster, name, host))

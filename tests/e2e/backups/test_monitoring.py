@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from nexus_agents.protocol import keys
 from tests.e2e.support.backups import (
     REPOSITORIES,
     VOLUMES,
     backup_health,
     backup_report,
+    drill_record,
     run_when,
     set_secret,
     stored_backups,
@@ -172,6 +175,34 @@ def test_shrink_and_failed_drill_are_reported_until_they_are_accepted(cluster: L
 
 def test_alert_of_the_failed_dump_is_resolved(cluster: Lab, webhook: ReceivedRequests) -> None:
     eventually(lambda: notifications(webhook, "notes")[-1].startswith("Resolved"), 150, lambda: webhook.json("/hook"))
+
+
+def test_large_prune_waits_for_consent_and_spares_the_proven_backup(cluster: Lab) -> None:
+    """The test shortens `keep` in Consul, because services.yml accepts nothing below an hour."""
+    lab = cluster
+
+    def stored_ids() -> set[str]:
+        return {backup["id"] for backup in stored_backups(lab, "notes")}
+
+    def findings() -> list[str]:
+        return [finding["kind"] for finding in backup_health(lab)["notes"]["destinations"]["nearby"]["findings"]]
+
+    eventually(lambda: len(stored_ids()) >= 10, 180)
+    before, proven = stored_ids(), drill_record(lab, "notes")["passed"]["snapshot"]["id"]
+    policies = json.loads(lab.consul("m1", f"kv get {keys.BACKUP_POLICIES}"))
+    policies["volumes"]["notes"]["keep"] = 15
+    lab.consul("m1", f"kv put {keys.BACKUP_POLICIES} {shlex.quote(json.dumps(policies))}")
+    eventually(lambda: findings() == ["prune-held"], 90, lambda: backup_health(lab))
+    assert before <= stored_ids()
+
+    eventually(lambda: lab.inv("volume.check", "notes", "--accept", "--yes").returncode == 0)
+    eventually(lambda: len(stored_ids() & before) == 1, 180, stored_ids)
+    [remaining] = stored_ids() & before
+    assert proven.startswith(remaining)
+    lab.deploy()
+    note = lab.run("w1", f"cat {VOLUMES}/notes/note")
+    lab.inv_ok("volume.restore", "notes", "--at", remaining, "--yes")
+    assert lab.run("w1", f"cat {VOLUMES}/notes/note") == note
 
 
 def test_destroy_leaves_only_the_backups(cluster: Lab) -> None:

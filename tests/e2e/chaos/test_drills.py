@@ -126,6 +126,26 @@ def test_partition_drill_passes_on_the_primary(steady_lab: Lab) -> None:
     assert record["primaries"][-1]["epoch"] > record["primaries"][0]["epoch"]
 
 
+def test_partition_drill_passes_on_the_majority(steady_lab: Lab) -> None:
+    """The workers keep running without a quorum, and the cluster recovers once it returns."""
+    record = run_drill(steady_lab, "partition", "--target", "majority", "--force", "a test")
+    assert (record["guarantee_key"], record["guarantee"]["recover_s"]) == ("partition-quorum", 60)
+    assert record["leadership_violations"] == []
+
+
+def test_stop_host_drill_passes_on_the_primary(steady_lab: Lab) -> None:
+    steady_lab.inv_ok("host.promote", "m3", "--yes")  # a host without instances
+    record = run_drill(steady_lab, "stop-host", "--target", "primary")
+    assert (record["guarantee_key"], record["guarantee"]["detect_s"]) == ("stop-host-primary", 15)
+    assert (record["requests"]["failed"], record["leadership_violations"]) == (0, [])
+
+
+def test_stop_host_drill_passes_on_a_worker(steady_lab: Lab) -> None:
+    host = next(host for host in service_hosts(steady_lab, "hello") if host != "m1")
+    record = run_drill(steady_lab, "stop-host", "--target", host, "--rate", "5")
+    assert (record["guarantee_key"], record["guarantee"]["recover_s"], record["requests"]["failed"]) == ("stop-host", 30, 0)
+
+
 def test_drill_beyond_the_blast_radius_requires_force(steady_lab: Lab) -> None:
     """This applies to a majority of the managers and to the only load balancer. A dry run changes nothing."""
     result = steady_lab.inv("chaos.partition", "--target", "majority", "--yes")

@@ -48,6 +48,19 @@ def test_deploy_and_timer_snapshots_are_stored_and_downloadable(services_lab: La
     lab.inv_ok("snapshot.get", deployed["name"], str(tmp_path / "m3.snap"))
 
 
+def test_new_snapshot_deletes_only_the_oldest_ones_of_its_kind(services_lab: Lab) -> None:
+    """A manager retains 24 scheduled snapshots."""
+    lab, directory = services_lab, "/var/lib/nexus-snapshots"
+    old = [f"202001{day:02}T000000Z-m3-scheduled.snap" for day in range(1, 31)]
+    other = "20190101T000000Z-m3-deploy.snap"
+    lab.run("m3", f"mkdir -p {directory} && cd {directory} && rm -f ./*-scheduled.snap && touch {' '.join(old)} {other}")
+    lab.run("m3", "systemctl start nexus-snapshot")
+    names = lab.run(
+        "m3", f"cd {directory} && ls ./*-scheduled.snap {other} | xargs -n 1 basename && rm ./20[12][09]*"
+    ).split()
+    assert sorted(names)[:-1] == [other, *old[-23:]]
+
+
 def test_manager_snapshots_are_encrypted_once_age_is_installed(services_lab: Lab, tmp_path: Path) -> None:
     """Without `age`, a snapshot is stored in plaintext and doctor reports it. The next run encrypts it in place."""
     lab = services_lab

@@ -23,5 +23,8 @@ def test_checkpoint_ends_after_a_lost_standby_and_a_slow_reader_gets_all_rows(da
         assert database.admin_sql("SELECT count(*) FROM pg_stat_replication") == "1"  # the checkpoint has ended the sender
     script = f'PGPASSWORD=$(cat "$POSTGRES_PASSWORD_FILE" 2>/dev/null || echo "$POSTGRES_PASSWORD") {SLOW_READER}'
     assert database.in_member(leader, "sh", "-c", script).strip() == "80000"
+    database.wait_ready()  # the leader no longer has the log that the standby lacks, so it copies the data again
+    count = 'PGPASSWORD=$POSTGRES_PASSWORD psql -XqAt -U app -c "SELECT count(*) FROM lost_peer"'
+    assert database.in_member(standby, "sh", "-c", count).strip() == "80000"
     database.sql("DROP TABLE lost_peer")
     database.admin_sql("ALTER SYSTEM RESET ALL; SELECT pg_reload_conf()")

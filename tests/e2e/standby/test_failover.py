@@ -121,10 +121,12 @@ def test_drill_needs_consent_and_reports_the_takeover(site: Site) -> None:
     wait_healthy(lab)
     drill = ("chaos.lose-volume-host", "--target", "service:web", "--mode", "power-off", "--yes")
     assert "can lose the last writes" in lab.inv(*drill).stderr
+    lab.inv_ok("service.exec", "web", "--", "touch", "/srv/media/from-a-command")
     output = lab.inv_ok(*drill, "--force", "a test", timeout=2 * SECONDS)
     print(output)
     assert f"{standby} has taken over log, media, thumbs" in output
     assert "protected: responses waited for the standby" in output
+    lab.run(standby, f"ls {DIRECTORY}/media/from-a-command")
 
 
 def test_takeover_needs_no_registry(site: Site) -> None:
