@@ -30,7 +30,7 @@ SETTINGS = r"set -eu|umask [0-7]{3}|export [A-Z_]+( [A-Z_]+)*"
 
 
 def shell_files() -> list[Path]:
-    paths = [RESOURCES_DIR / "inv", *([RESOURCES_DIR / ".ci/run"] if (RESOURCES_DIR / ".ci/run").is_file() else [])]
+    paths = [RESOURCES_DIR / "inv", *RESOURCES_DIR.glob(".ci/*")]
     for directory, dirs, names in os.walk(RESOURCES_DIR):
         dirs[:] = [d for d in dirs if d not in EXCLUDED_DIRS and not (Path(directory, d) / "pyvenv.cfg").exists()]
         paths += [Path(directory, name) for name in names if name.endswith(".sh")]
