@@ -21,7 +21,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from fabfile.common.atomic_write import write_atomically
-from fabfile.common.errors import InputError
+from fabfile.common.errors import InputError, NexusError
 from fabfile.common.formatting import format_file_timestamp, quote_value
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.lab import apt, nodes
@@ -32,9 +32,13 @@ from fabfile.session.console.output import confirm, print_message, print_table
 from fabfile.session.console.signals import TerminationInterrupt
 from fabfile.session.workspace.git import read_label
 from nexus_agents.protocol.codec import encode, try_decode
+from tests.commands.release import LEASE_TEST, PAGE, group_tests, parse_tests
 
 SIMULATION = "simulation"
 EXTENDED = "extended"
+LEASE = "lease"
+DEFAULT_PARTS = ("lint", "format", "types", "unit", "smoke")
+FURTHER_CI_PARTS = ("docs", "integration", "headline", LEASE)  # .ci/run names them too
 _UNIT_PATH = "tests/unit"
 _INTEGRATION_PATHS = ("tests/sim", "tests/integration")
 _CORES = os.cpu_count() or 1
@@ -61,11 +65,24 @@ _NO_TESTS_SELECTED = 5  # pytest's exit code
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One run of a Python tool. `arguments` follow `python -m`; `background` runs it alongside the next step."""
+    """One run of a Python tool.
+
+    Attributes:
+        arguments: What follows `python -m`.
+        background: Whether it runs alongside the next step.
+        variables: Environment variables, as pairs of name and value.
+        forbids_skips: Whether a skipped test fails the step.
+    """
 
     name: str
     arguments: tuple[str, ...]
     background: bool = False
+    variables: tuple[tuple[str, str], ...] = ()
+    forbids_skips: bool = False
+
+    @property
+    def uses_lab(self) -> bool:
+        return any(argument.startswith("tests/e2e") for argument in self.arguments)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,11 +131,15 @@ def _all_steps(only: str = "") -> dict[str, Step]:
         "integration": (*_INTEGRATION_PATHS, *waiting, "-rfE", "-m", "not slow"),
         "smoke": ("tests/e2e", "-m", "smoke", "--verbose", "--durations=15"),
         **{name: (f"tests/e2e/{name}", "-m", "not smoke", "--verbose", *_DURATIONS) for name in features},
+        LEASE: (LEASE_TEST, "--verbose"),
         EXTENDED: (*_INTEGRATION_PATHS, _UNIT_PATH, *waiting, "-m", "slow or hypothesis", "--hypothesis-profile", "explore"),
         SIMULATION: (_SIMULATION_TEST, "--sim-seconds", str(_SIMULATION_SECONDS)),
     }
-    steps = [*([] if only else static_checks), *(_pytest(name, only, *arguments) for name, arguments in tests.items())]
-    return {step.name: step for step in steps}
+    steps = {step.name: step for step in ([] if only else static_checks)}
+    steps |= {name: _pytest(name, only, *arguments) for name, arguments in tests.items()}
+    # The systemd of Debian 13 leaves a unit in other states than the lab's default, Debian 12.
+    steps[LEASE] = replace(steps[LEASE], variables=(("NEXUS_TEST_DEBIAN", "13"),))
+    return steps
 
 
 def parts() -> list[str]:
@@ -128,7 +149,15 @@ def parts() -> list[str]:
 
 def default_steps(*, unit: bool, only: str) -> list[Step]:
     """Return the steps of the unit tier or, unless `unit` is set, of the default tier."""
-    return full_steps(["lint", "format", *(["unit"] if unit else ["types", "unit", "smoke"])], only)
+    return full_steps(["lint", "format", "unit"] if unit else DEFAULT_PARTS, only)
+
+
+def release_steps(only: str) -> list[Step]:
+    """Return the steps of CI, and one for each group of further lab tests. No lab test may be skipped."""
+    steps = full_steps([*DEFAULT_PARTS, *FURTHER_CI_PARTS], only)
+    for group, tests in group_tests(parse_tests(PAGE.read_text(encoding="utf-8"))).items():
+        steps.append(_pytest(f"release-{group}", only, *tests, "--verbose", *_DURATIONS))
+    return [replace(step, forbids_skips=step.uses_lab) for step in steps]
 
 
 def full_steps(names: Sequence[str], only: str) -> list[Step]:
@@ -185,7 +214,9 @@ def _run(step: Step) -> Result:
     # pytest also exits 0 if it skipped every test, so read the counts from its report.
     report = RESOURCES_DIR / _REPORTS_DIRECTORY / f"{format_file_timestamp(time.time())}-{step.name}.xml"
     result = _run_process(replace(step, arguments=(*step.arguments, f"--junitxml={report}")))
-    return _with_report(result, report) if report.exists() else result
+    if report.exists():
+        result = _with_report(result, report)
+    return replace(result, code=1) if step.forbids_skips and result.skip_reasons else result
 
 
 def _with_report(result: Result, report: Path) -> Result:
@@ -206,6 +237,7 @@ def _with_report(result: Result, report: Path) -> Result:
 @contextmanager
 def _started(step: Step, output: int | None = None) -> Iterator[subprocess.Popen[bytes]]:
     env = {**os.environ, "PYTHONHASHSEED": "0"}  # the order of sets is the same in every run and every worker
+    env |= step.variables
     process = subprocess.Popen(
         [sys.executable, "-m", *step.arguments], cwd=RESOURCES_DIR, env=env, stdout=output, stderr=output
     )
@@ -292,16 +324,18 @@ def _print_full_summary(results: Sequence[Result]) -> None:
 def _print_other_tiers(*, unit: bool) -> None:
     print(f"\nEach test's time is in {_REPORTS_DIRECTORY}.\n")
     rows = [["types and smoke tests", "./inv test"]] if unit else []
-    rows += [["the rest of CI", "./inv test --full docs,integration,headline"], ["all other lab tests", "./inv test --full"]]
+    rows.append(["the rest of CI", f"./inv test --full {','.join(FURTHER_CI_PARTS)}"])
+    rows += [["the tests of a release", "./inv test --release"], ["all lab tests", "./inv test --full"]]
     print_table(["not run", "command"], rows)
 
 
 @command(
     help={
         "unit": "run only the linter and the unit tests, which start no server",
+        "release": "run CI, and a lab test for each guarantee and each step that deletes data (two hours)",
         "full": (
             "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (many hours). "
-            f"The parts are lint, format, types, docs, unit, integration, smoke, {EXTENDED}, {SIMULATION} "
+            f"The parts are lint, format, types, docs, unit, integration, smoke, {LEASE}, {EXTENDED}, {SIMULATION} "
             "and the directories with tests in tests/e2e"
         ),
         "resume": "with --full: run only the parts that have not passed yet",
@@ -310,34 +344,45 @@ def _print_other_tiers(*, unit: bool) -> None:
     },
 )
 def test(
-    c: Context, unit: bool = False, full: str = "", resume: bool = False, only: str = "", seed: int = -1, yes: bool = False
+    c: Context,
+    unit: bool = False,
+    release: bool = False,
+    full: str = "",
+    resume: bool = False,
+    only: str = "",
+    seed: int = -1,
+    yes: bool = False,
 ) -> None:
     """Run the linters, unit tests and smoke tests. Asks before it removes your lab."""
-    given = [flag for flag, used in (("--unit", unit), ("--full", full), ("--seed", seed >= 0)) if used]
+    tiers = {"--unit": unit, "--release": release, "--full": bool(full), "--seed": seed >= 0}
+    given = [flag for flag, used in tiers.items() if used]
     if only and seed >= 0:
         given.append("--only")
     if len(given) > 1:
         raise InputError([f"{' and '.join(given)} cannot be used together"], "run one at a time")
-    runs_whole_parts = bool(full and not only)
-    if resume and not runs_whole_parts:
+    is_long = bool(full or release)
+    runs_whole_parts = is_long and not only
+    if resume and (release or not runs_whole_parts):
         raise InputError(["--resume requires --full, without --only"], "inv test --full --resume")
     if seed >= 0:
         steps = [_pytest("replay", "invariants", "tests/sim/test_simulation.py", "-s", "-q", "--seed", str(seed))]
+    elif release:
+        steps = release_steps(only)
     elif full:
         steps = full_steps(parts() if full == "all" else parse_comma_list("--full", full), only)
     else:
         steps = default_steps(unit=unit, only=only)
     kept_lab: list[Result] = []
-    if any(argument.startswith("tests/e2e") for step in steps for argument in step.arguments):
+    if any(step.uses_lab for step in steps):
         require_linux("run the tests that need no lab: ./inv test --full unit,integration")
-        if full or yes or sys.stdin.isatty():
+        if is_long or yes or sys.stdin.isatty():
             _remove_lab_in_use(yes)
         elif nodes.find_lab_in_use():
             steps = [step for step in steps if step.name != "smoke"]
             kept_lab = [Result("smoke", 0, 0, skipped=True)]
     if seed < 0 and not unit:
         _install_test_programs()
-    results = run_parts(steps, resume=resume) if runs_whole_parts else run_steps(steps, keep_going=bool(full))
+    results = run_parts(steps, resume=resume) if runs_whole_parts else run_steps(steps, keep_going=is_long)
     print()
     if runs_whole_parts:
         _print_full_summary(results)
@@ -346,8 +391,10 @@ def test(
         print_table(["step", "result", "time"], [_summary_row(result) for result in (*results, *kept_lab)])
     if kept_lab:
         print("\nThe smoke tests did not run, because they would remove your lab.\nTo run them: ./inv test --yes")
-    if not full and seed < 0:
+    if not is_long and seed < 0:
         _print_other_tiers(unit=unit)
+    if release and len({result.commit for result in results}) > 1:
+        raise NexusError("the checkout changed during the run", "run ./inv test --release again, in a clone of its own")
     empty = [result.code == _NO_TESTS_SELECTED for result in results]
     # --only may leave some steps without tests. Otherwise an empty step means that a marker or a path is wrong.
     if any(result.failed for result in results) or (all(empty) if only else any(empty)):

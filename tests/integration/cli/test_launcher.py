@@ -92,7 +92,7 @@ def test_the_command_table_imports_no_test_tools() -> None:
     code = "import sys, tasks; print(*sys.modules)"
     result = subprocess.run([sys.executable, "-c", code], cwd=RESOURCES_DIR, capture_output=True, text=True, check=True)
     loaded = {name for name in result.stdout.split() if name.split(".")[0] in ("tests", "pytest", "hypothesis")}
-    assert loaded == {"tests", "tests.commands", "tests.commands.bench", "tests.commands.docs", "tests.commands.testing"}
+    assert loaded == {"tests", "tests.commands", *(f"tests.commands.{n}" for n in ("bench", "docs", "release", "testing"))}
 
 
 def test_arguments_are_passed_unchanged_to_an_isolated_python(checkout: Path) -> None:

@@ -88,6 +88,8 @@ def test_a_failed_background_step_is_reported_with_its_output(capfd: pytest.Capt
         (("--unit", "--full"), "--unit and --full"),
         (("--full", "hosts,"), "empty"),
         (("--full", "--resume", "--only", "x"), "--resume requires"),
+        (("--release", "--full"), "--release and --full"),
+        (("--release", "--resume"), "--resume requires"),
         (("--seed", "1", "--only", "x"), "--seed and --only"),
     ],
 )
@@ -144,6 +146,27 @@ def test_a_part_is_reported_as_skipped_only_if_every_test_was_skipped(
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     code, out, _ = run_cli("test", "--full", "vm")
     assert (code, out.splitlines()[-1].split()[:2]) == (expected, ["vm", outcome])
+
+
+@pytest.mark.linux
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(("body", "commits", "expected"), [("pytest.skip()", "aa", 1), ("pass", "aa", 0), ("pass", "ab", 1)])
+def test_release_fails_after_a_skipped_lab_test_or_on_two_commits(run_cli, tmp_path, monkeypatch, body, commits, expected):
+    (tmp_path / "tests/e2e/vm").mkdir(parents=True)
+    (tmp_path / "tests/e2e/vm/test_it.py").write_text(f"import pytest\ndef test_one(): pass\ndef test_two(): {body}")
+    monkeypatch.setattr(testing, "RESOURCES_DIR", tmp_path)
+    monkeypatch.setattr(testing, "full_steps", lambda *_: [PASSING])
+    monkeypatch.setattr(testing, "group_tests", lambda _: {"vm": ["tests/e2e/vm"]})
+    monkeypatch.setattr(testing, "read_label", lambda _, labels=iter(commits): next(labels))  # noqa: B008
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    assert run_cli("test", "--release")[0] == expected
+
+
+def test_rotation_runs_each_further_part_once_a_week():
+    script = RESOURCES_DIR / ".ci/rotation"
+    week = [part for day in "1234567" for part in subprocess.check_output([script, day], text=True).split()]
+    in_ci = {*testing.DEFAULT_PARTS, *testing.FURTHER_CI_PARTS} - {"headline"}
+    assert sorted(week) == sorted(set(testing.parts()) - in_ci)
 
 
 @pytest.mark.slow
