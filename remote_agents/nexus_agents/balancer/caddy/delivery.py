@@ -26,6 +26,8 @@ IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for
 MAX_IDLE_CONNECTIONS = 128  # per instance; with fewer than its concurrent requests, many GETs need a new connection
 # Seconds between a held request's attempts. Each is a dial, or an uncached lookup that blocks those of all other services.
 RETRY_INTERVAL = 0.5
+# Seconds to connect for a request that gets no second attempt. A busy host can need longer than the usual limit.
+LAST_DIAL_TIMEOUT = 8.0
 
 _REPEATABLE: Json = {
     "method": ["GET", "HEAD", "OPTIONS"],
@@ -41,12 +43,12 @@ _SMALL_BODY: Json = {
     "header_regexp": {"Content-Length": {"pattern": "^[1-9][0-9]{0,5}$"}},
     "header": {"Incremental": None},  # RFC 10036; from 2.11.7 on, a proxy that buffers answers such a request with 501
 }
-_STAYS_OPEN: list[Json] = [
-    {"protocol": "http/2+"},
+_WITHOUT_BODY: list[Json] = [
     {"header": {"Upgrade": ["*"]}},
     {"header": {"Content-Length": ["0"]}},
     {**_REPEATABLE, "method": [*_REPEATABLE["method"], "DELETE"]},
 ]
+_STAYS_OPEN: list[Json] = [{"protocol": "http/2+"}, *_WITHOUT_BODY]
 _CLOSE_AFTER_STREAM: Json = {"match": [{"not": _STAYS_OPEN}], "handle": [CLOSE_CONNECTION]}
 _RESOLVED_HEADER = "X-Nexus-Resolved"
 _TIMED_OUT: Json = {"vars": {"{http.error.status_code}": ["504"]}}
@@ -76,8 +78,12 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
 
     def deliver(options: Json) -> list[Json]:
         last = {**until_connected(proxy, route.timeout), **options}
-        buffered = {"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}
-        return [*([buffered] if settings.is_current else []), _CLOSE_AFTER_STREAM, {"handle": [last]}]
+        if settings.is_current:
+            buffered = {"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}
+            return [buffered, _CLOSE_AFTER_STREAM, {"handle": [last]}]
+        # An older Caddy loses the body when a connection attempt fails, so giving up early would only fail the request.
+        patient = {**last, "transport": {**last["transport"], "dial_timeout": duration(LAST_DIAL_TIMEOUT)}}
+        return [_CLOSE_AFTER_STREAM, {"match": [{"not": _WITHOUT_BODY}], "handle": [patient]}, {"handle": [last]}]
 
     writes = write_routes(route, settings, deliver)
     return [subroute([if_down(group, unavailable, settings), repeat, *writes, *deliver(for_reads)])]

@@ -366,3 +366,19 @@ def test_a_chunked_body_survives_retries_of_authentication_and_delivery(holding:
     )
     responses = [holding.request("web.test", "/", method, body=iter([b"x" * 1000] * 30)) for method in ("GET", "POST") * 12]
     assert {response.echoed["size"] for response in responses} == {30_000}
+
+
+def test_a_post_reaches_an_instance_that_is_slow_to_accept_it(balancer: Balancer) -> None:
+    """The listener's queue is full for longer than the usual connection timeout."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as listener, ThreadPoolExecutor(1) as pool:
+        balancer.publish([route()], listener.getsockname())
+        with socket.create_connection(listener.getsockname()):
+            response = pool.submit(balancer.request, "web.test", "/", "POST", body=b"order")
+            time.sleep(2.5)
+        listener.listen(16)
+        listener.settimeout(0.1)
+        while not response.done():
+            with suppress(TimeoutError), listener.accept()[0] as connection, connection.makefile("rb") as request:
+                if list(takewhile(bytes.strip, request)):  # the load balancer's probes send nothing
+                    connection.sendall(b"HTTP/1.0 200 OK\r\nContent-Length: 5\r\n\r\n" + request.read(5))
+    assert (response.result().status, response.result().text) == (200, "order")
