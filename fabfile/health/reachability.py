@@ -96,7 +96,7 @@ def passing_endpoints(network: NetworkHealth, services: Iterable[str]) -> list[E
 def probe_endpoints(remote: Remote, endpoints: Sequence[Endpoint]) -> tuple[str, ...]:
     """Return the connection error for each endpoint, or "" if it is reachable. Raises HostError if the probe fails."""
     request = PortTargets([(endpoint.address, endpoint.port) for endpoint in endpoints])
-    errors = call(remote, calls.CHECK_PORTS, request, timeout=30 + 5 * len(endpoints) / _PARALLEL_CONNECTIONS)
+    errors = call(remote, calls.CHECK_PORTS, request, timeout=30 + 11 * len(endpoints) / _PARALLEL_CONNECTIONS)
     with parsing_host_data(remote.host.name, calls.CHECK_PORTS.subject):
         if len(errors) != len(endpoints):
             raise ValueError(f"expected {len(endpoints)} results")

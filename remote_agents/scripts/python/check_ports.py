@@ -9,15 +9,16 @@ import socket
 import time
 from contextlib import ExitStack
 
-TIMEOUT = 2.0  # seconds for one connection
+TIMEOUT = 2.0  # seconds for the first connection
+RETRY_TIMEOUT = 8.0  # seconds for the second one, after which a host counts as unreachable and not just as busy
 MAX_CONNECTIONS = 200  # the usual limit is 1024 open files per process
 RETRY_DELAY = 0.5  # seconds; long enough for an instance that is being replaced to return
 
 
-def connect_all(targets: list[tuple[str, int]]) -> list[str]:
+def connect_all(targets: list[tuple[str, int]], timeout: float) -> list[str]:
     """Connect to all targets at once, and return the error for each one, or "" if it is reachable."""
-    errors = [f"timed out after {TIMEOUT:.0f} s"] * len(targets)
-    poller, pending, deadline = select.poll(), {}, time.monotonic() + TIMEOUT
+    errors = [f"timed out after {timeout:.0f} s"] * len(targets)
+    poller, pending, deadline = select.poll(), {}, time.monotonic() + timeout
     with ExitStack() as stack:
         for index, (address, port) in enumerate(targets):
             connection = stack.enter_context(socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET))
@@ -36,16 +37,17 @@ def connect_all(targets: list[tuple[str, int]]) -> list[str]:
     return errors
 
 
-def check(targets: list[tuple[str, int]]) -> list[str]:
+def check(targets: list[tuple[str, int]], timeout: float) -> list[str]:
     batches = (targets[start : start + MAX_CONNECTIONS] for start in range(0, len(targets), MAX_CONNECTIONS))
-    return [error for batch in batches for error in connect_all(batch)]
+    return [error for batch in batches for error in connect_all(batch, timeout)]
 
 
 def main(targets: list[tuple[str, int]]) -> list[str]:
     """Return the connection error for each target, or "" if it is reachable. Failed connections are retried once."""
-    errors = check(targets)
+    errors = check(targets, TIMEOUT)
     if failed := [index for index, error in enumerate(errors) if error]:
         time.sleep(RETRY_DELAY)
-        for index, error in zip(failed, check([targets[index] for index in failed]), strict=True):
+        retried = check([targets[index] for index in failed], RETRY_TIMEOUT)
+        for index, error in zip(failed, retried, strict=True):
             errors[index] = error
     return errors

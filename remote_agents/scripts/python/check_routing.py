@@ -13,7 +13,7 @@ from pathlib import Path
 
 TABLES = ("inet nexus-router", "bridge nexus-router")
 TIMEOUT = 1.0  # seconds for one DNS query
-ATTEMPTS = 3
+ATTEMPTS = 8  # a busy host can delay its DNS server for several seconds
 TCP_LISTEN = "0A"  # the state in /proc/net/tcp
 
 

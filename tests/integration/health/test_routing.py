@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import threading
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -70,6 +71,9 @@ def test_resolver_reads_answers_and_detects_a_frozen_server(monkeypatch: pytest.
             assert dns.stderr
             assert b"started" in dns.stderr.readline()
             assert [check_routing.resolve(server, name) for name in ("web.test", "db.test")] == ["198.19.15.9", ""]
+            dns.send_signal(signal.SIGSTOP)
+            threading.Timer(3.5, dns.send_signal, [signal.SIGCONT]).start()  # as on a busy host
+            assert check_routing.resolve(server, "web.test") == "198.19.15.9"
             dns.send_signal(signal.SIGSTOP)
             os.waitpid(dns.pid, os.WUNTRACED)
             monkeypatch.setattr(check_routing, "TIMEOUT", 0.01)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -57,6 +58,18 @@ def test_briefly_closed_port_is_retried(monkeypatch: pytest.MonkeyPatch) -> None
         late.bind(("127.0.0.1", 0))
         monkeypatch.setattr(check_ports.time, "sleep", lambda _: late.listen())
         assert check_ports.main([late.getsockname()]) == [""]
+
+
+@pytest.mark.linux
+@pytest.mark.slow
+def test_busy_host_is_not_reported_as_unreachable() -> None:
+    """The listener drops connection attempts for five seconds, because its queue is full."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as busy, socket.create_connection(busy.getsockname()):
+        recovery = threading.Timer(5, busy.listen, [16])
+        recovery.start()
+        errors = check_ports.main([busy.getsockname()])
+        recovery.join()
+    assert errors == [""]
 
 
 @pytest.mark.parametrize(("code", "out"), [(127, b""), (0, b"Welcome!\n[]"), (0, b'["", ""]')])
