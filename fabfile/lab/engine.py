@@ -33,6 +33,8 @@ _START_TIMEOUT = 60.0  # seconds; a small machine needs 2 to 8
 _STOP_TIMEOUT = 30.0  # seconds
 # Docker's default ranges may overlap a real network. These are reserved for testing (RFC 2544).
 _BRIDGE_OPTIONS = ("--bip", "198.18.0.1/24", "--default-address-pool", "base=198.18.128.0/17,size=24")
+# In Docker's usual group, all nodes together would get the CPU share of one process, and starve beside other work.
+_CGROUP_OPTIONS = ("--cgroup-parent", "/")
 
 # Debian trixie's docker-compose 2.26.1-4. Paths and checksums are from Debian's Packages index. Needs libc6 >= 2.34.
 _COMPOSE_DEB_PATH = "pool/main/d/docker-compose/docker-compose_2.26.1-4_{arch}.deb"
@@ -221,7 +223,7 @@ def _spawn_daemon(root: Path) -> None:
     _pid_file(root).unlink(missing_ok=True)  # dockerd refuses to start with a stale PID file
     with daemon_log_file(root).open("wb") as log_file:
         subprocess.Popen(
-            ["dockerd", "--pidfile", str(_pid_file(root)), *_BRIDGE_OPTIONS],
+            ["dockerd", "--pidfile", str(_pid_file(root)), *_BRIDGE_OPTIONS, *_CGROUP_OPTIONS],
             stdin=subprocess.DEVNULL,
             stdout=log_file,
             stderr=log_file,
