@@ -10,8 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.support.backups import REPOSITORIES, write_project
 from tests.e2e.support.lab import Lab
-from tests.e2e.support.postgres import SECONDS, Postgres
+from tests.e2e.support.postgres import SECONDS, WORKERS, Postgres
+
+# With three managers, the idle cluster would use most of a small machine. The part `headline` has three.
+_ROLES = {"m2": ["manager", "loadbalancer"], **{name: ["worker"] for name in WORKERS}}
 
 
 @pytest.fixture(scope="session")
@@ -20,8 +24,7 @@ def postgres_cluster(request: pytest.FixtureRequest) -> Postgres:
         database = Postgres(Lab(Path(existing)))
     else:
         database = Postgres(request.getfixturevalue("baseline").new_nodes())
-        with database.lab.inventory.open("a") as file:
-            file.write("backups:\n  local: {host: m2, path: /srv/backups}\n")
+        write_project(database.lab, roles=_ROLES, backups={"local": {"host": "m2", "path": REPOSITORIES}}, services={})
         database.provide_images()
     database.configure()
     database.lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=4 * SECONDS)
@@ -30,6 +33,6 @@ def postgres_cluster(request: pytest.FixtureRequest) -> Postgres:
 
 @pytest.fixture
 def database(postgres_cluster: Postgres) -> Postgres:
-    """The six hosts, with three ready members of `db` on m1, w1 and w2, and the repository `local` on m2."""
+    """Three ready members of `db` on m1, w1 and w2, and the manager m2 with the repository `local`."""
     postgres_cluster.wait_ready()
     return postgres_cluster
