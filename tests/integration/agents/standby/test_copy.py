@@ -154,6 +154,19 @@ def test_demoted_host_retains_what_it_has_not_sent(pair: Pair) -> None:
     assert os.listdir(pair.images["a"].volumes_dir / old) == ["unsent"]
 
 
+def test_removing_an_old_copy_spares_the_others_of_its_takeover(pair):
+    image = pair.images["a"]
+    contents.stage(image, "other", None)
+    contents.commit(image, "other")
+    (image.volumes_dir / "other/kept").touch()
+    with image.locked():
+        removed, kept = contents.retire_live(image, image.old / "takeover")
+        contents.drop(image, removed)
+    contents.delete_unused(image)
+    assert os.listdir(image.old / "takeover") == ["other"]
+    assert os.listdir(image.volumes_dir / kept) == ["kept"]
+
+
 def test_volume_that_has_not_joined_is_retained_but_never_promoted(pair: Pair) -> None:
     contents.stage(pair.images["a"], "other", None)
     contents.commit(pair.images["a"], "other")

@@ -37,6 +37,8 @@ SPECS = {
         spec("shop_web", image="ghcr.io/me/web:1", secrets={"TOKEN": "TOKEN"}),
         spec("shop_api", command=["./api"], replicas={"min": 5, "max": 5}, source_sha256="a" * 64),
         spec("shop_agent", image="agent:1", volumes=[{"source": "/var/run/docker.sock", "target": "/sock"}]),
+        spec("shop_edge", command=["./edge"], network="host"),
+        spec("shop_cron", command=["./cron"], user="backup"),
         spec("shop_db", image="postgres:17", engine="postgres"),
         spec("blog_web", image="ghcr.io/me/blog:1", env={"HIDDEN": "x"}),
     )
@@ -107,6 +109,8 @@ def test_new_code_is_published(name, changes):
         ("shop_api", {"env": {"A": "x" * limits.MAX_APPLICATION_BYTES}}, "specs larger than"),
         ("shop_api", {"env": {"A": "x" * 20_000}}, "of all instances larger than"),
         ("shop_agent", {"image": "agent:2"}, "host path"),
+        ("shop_edge", {"command": ["id"]}, "network: host"),
+        ("shop_cron", {"command": ["id"]}, "account of its host"),
         ("shop_db", {"image": "postgres:17.1"}, "is a database"),
     ],
 )
