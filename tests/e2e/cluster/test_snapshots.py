@@ -129,7 +129,9 @@ def test_cluster_recovers_from_loss_of_all_managers(services_lab: Lab, tmp_path:
     eventually(lambda: service_addresses(lab) == addresses)
     assert epoch(lab) > before + 99
     assert lab.consul("m1", "kv get mine/setting") == "kept\n"
+    lab.inv_ok("takeover", "--yes")
     lab.deploy()
+    assert lab.status()["ownership"] == "owner"
     lab.wait_healthy()
     lab.inv_ok("verify")
 
