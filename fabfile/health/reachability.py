@@ -26,6 +26,7 @@ _GOSSIP_PORT = 8301
 CONSUL_PORTS = {8300: "Consul RPC", _GOSSIP_PORT: "Consul gossip"}
 _NEIGHBOUR_COUNT = 5  # non-managers that each host probes; a full mesh of 1,000 hosts would need a million probes
 _PARALLEL_CONNECTIONS = 200  # per host; must match check_ports.py
+_RETRY_TIMEOUT = 8.0  # seconds after which a host counts as unreachable, and not just as busy
 _MAX_REASON_LENGTH = 80  # characters
 _MAX_ITEMS_SHOWN = 5  # sources or ports per line
 _SOURCE_SIDE_ERRORS = ("Network is unreachable", "Operation not permitted", "Permission denied")  # caused by the source
@@ -95,7 +96,7 @@ def passing_endpoints(network: NetworkHealth, services: Iterable[str]) -> list[E
 
 def probe_endpoints(remote: Remote, endpoints: Sequence[Endpoint]) -> tuple[str, ...]:
     """Return the connection error for each endpoint, or "" if it is reachable. Raises HostError if the probe fails."""
-    request = PortTargets([(endpoint.address, endpoint.port) for endpoint in endpoints])
+    request = PortTargets([(endpoint.address, endpoint.port) for endpoint in endpoints], _RETRY_TIMEOUT)
     errors = call(remote, calls.CHECK_PORTS, request, timeout=30 + 11 * len(endpoints) / _PARALLEL_CONNECTIONS)
     with parsing_host_data(remote.host.name, calls.CHECK_PORTS.subject):
         if len(errors) != len(endpoints):

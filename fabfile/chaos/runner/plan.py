@@ -160,7 +160,9 @@ class DrillPlan:
     def watch_command(self) -> tuple[str, ...]:
         """The command whose output shows the fault's effect. Empty if that is observed in another way."""
         if self.connections:
-            return encode_call(calls.CHECK_PORTS, PortTargets(list(self.connections.values()))).as_one_command()
+            # Both attempts must end within the prober's five seconds, or it would not see the failure.
+            targets = PortTargets(list(self.connections.values()), retry_timeout=2.0)
+            return encode_call(calls.CHECK_PORTS, targets).as_one_command()
         unit = str(catalog.affected_unit(self.fault, self.values, self.target.instance))
         unit_state = ("systemctl", "show", "-p", "MainPID", "-p", "NRestarts", "-p", "ActiveState", unit)
         if self.fault.checks_dns:

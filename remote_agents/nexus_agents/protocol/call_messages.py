@@ -46,9 +46,10 @@ class Instance(NamedTuple):
 
 
 class PortTargets(NamedTuple):
-    """The addresses and TCP ports to connect to."""
+    """The addresses and TCP ports to connect to, and the seconds to wait for a connection that has failed once."""
 
     targets: Sequence[tuple[str, int]]
+    retry_timeout: float
 
 
 class LocalRoute(NamedTuple):

@@ -10,7 +10,6 @@ import time
 from contextlib import ExitStack
 
 TIMEOUT = 2.0  # seconds for the first connection
-RETRY_TIMEOUT = 8.0  # seconds for the second one, after which a host counts as unreachable and not just as busy
 MAX_CONNECTIONS = 200  # the usual limit is 1024 open files per process
 RETRY_DELAY = 0.5  # seconds; long enough for an instance that is being replaced to return
 
@@ -42,12 +41,12 @@ def check(targets: list[tuple[str, int]], timeout: float) -> list[str]:
     return [error for batch in batches for error in connect_all(batch, timeout)]
 
 
-def main(targets: list[tuple[str, int]]) -> list[str]:
+def main(targets: list[tuple[str, int]], retry_timeout: float) -> list[str]:
     """Return the connection error for each target, or "" if it is reachable. Failed connections are retried once."""
     errors = check(targets, TIMEOUT)
     if failed := [index for index, error in enumerate(errors) if error]:
         time.sleep(RETRY_DELAY)
-        retried = check([targets[index] for index in failed], RETRY_TIMEOUT)
+        retried = check([targets[index] for index in failed], retry_timeout)
         for index, error in zip(failed, retried, strict=True):
             errors[index] = error
     return errors

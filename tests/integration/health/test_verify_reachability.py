@@ -57,19 +57,22 @@ def test_briefly_closed_port_is_retried(monkeypatch: pytest.MonkeyPatch) -> None
     with socket.socket() as late:
         late.bind(("127.0.0.1", 0))
         monkeypatch.setattr(check_ports.time, "sleep", lambda _: late.listen())
-        assert check_ports.main([late.getsockname()]) == [""]
+        assert check_ports.main([late.getsockname()], 2) == [""]
 
 
 @pytest.mark.linux
 @pytest.mark.slow
-def test_busy_host_is_not_reported_as_unreachable() -> None:
-    """The listener drops connection attempts for five seconds, because its queue is full."""
+def test_busy_host_is_not_reported_as_unreachable(server, tmp_path):
+    """The listener drops connection attempts for over five seconds, because its queue is full."""
     with socket.create_server(("127.0.0.1", 0), backlog=0) as busy, socket.create_connection(busy.getsockname()):
-        recovery = threading.Timer(5, busy.listen, [16])
+        remote = make_remote(server, tmp_path)
+        remote.run(["true"])
+        recovery = threading.Timer(5.5, busy.listen, [16])
         recovery.start()
-        errors = check_ports.main([busy.getsockname()])
+        errors = probe_endpoints(remote, [Endpoint("w1", *busy.getsockname(), "a test")])
         recovery.join()
-    assert errors == [""]
+    remote.close()
+    assert errors == ("",)
 
 
 @pytest.mark.parametrize(("code", "out"), [(127, b""), (0, b"Welcome!\n[]"), (0, b'["", ""]')])
