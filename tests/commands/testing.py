@@ -157,7 +157,8 @@ def release_steps(only: str) -> list[Step]:
     steps = full_steps([*DEFAULT_PARTS, *FURTHER_CI_PARTS], only)
     for group, tests in group_tests(parse_tests(PAGE.read_text(encoding="utf-8"))).items():
         steps.append(_pytest(f"release-{group}", only, *tests, "--verbose", *_DURATIONS))
-    return [replace(step, forbids_skips=step.uses_lab) for step in steps]
+    no_options = ("PYTEST_ADDOPTS", "")  # these could deselect tests
+    return [replace(step, forbids_skips=step.uses_lab, variables=(*step.variables, no_options)) for step in steps]
 
 
 def full_steps(names: Sequence[str], only: str) -> list[Step]:
@@ -296,6 +297,14 @@ def _remove_lab_in_use(yes: bool) -> None:
         nodes.remove_cluster_state(root)
 
 
+def _read_clean_commit() -> str:
+    """Return the checkout's commit. Raises NexusError if there is none, or if files have been edited."""
+    commit = read_label(RESOURCES_DIR)
+    if not commit or commit.endswith("+"):
+        raise NexusError("--release tests one commit, but the checkout differs from it", "commit your changes first")
+    return commit
+
+
 def _summary_row(result: Result) -> list[str]:
     outcome = "FAIL" if result.failed else "no tests selected" if result.code else "SKIPPED" if result.skipped else "PASS"
     return [result.name, outcome, _minutes(result.seconds)]
@@ -372,6 +381,7 @@ def test(
         steps = full_steps(parts() if full == "all" else parse_comma_list("--full", full), only)
     else:
         steps = default_steps(unit=unit, only=only)
+    release_commit = _read_clean_commit() if release and not only else None
     kept_lab: list[Result] = []
     if any(step.uses_lab for step in steps):
         require_linux("run the tests that need no lab: ./inv test --full unit,integration")
@@ -393,7 +403,7 @@ def test(
         print("\nThe smoke tests did not run, because they would remove your lab.\nTo run them: ./inv test --yes")
     if not is_long and seed < 0:
         _print_other_tiers(unit=unit)
-    if release and len({result.commit for result in results}) > 1:
+    if release_commit and {read_label(RESOURCES_DIR), *(result.commit for result in results)} != {release_commit}:
         raise NexusError("the checkout changed during the run", "run ./inv test --release again, in a clone of its own")
     empty = [result.code == _NO_TESTS_SELECTED for result in results]
     # --only may leave some steps without tests. Otherwise an empty step means that a marker or a path is wrong.

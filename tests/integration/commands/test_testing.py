@@ -150,14 +150,25 @@ def test_a_part_is_reported_as_skipped_only_if_every_test_was_skipped(
 
 @pytest.mark.linux
 @pytest.mark.slow_variants
-@pytest.mark.parametrize(("body", "commits", "expected"), [("pytest.skip()", "aa", 1), ("pass", "aa", 0), ("pass", "ab", 1)])
-def test_release_fails_after_a_skipped_lab_test_or_on_two_commits(run_cli, tmp_path, monkeypatch, body, commits, expected):
+@pytest.mark.parametrize(
+    ("body", "commits", "expected"),
+    [
+        ("pytest.skip()", "a a a a", 1),
+        ("pass", "a a a a", 0),
+        ("assert False", "a a a a", 1),
+        ("pass", "a a b a", 1),
+        ("pass", "a a a a+", 1),
+        ("pass", "a+ a+ a+ a+", 1),
+    ],
+)
+def test_release_passes_only_if_each_lab_test_does_on_one_commit(run_cli, tmp_path, monkeypatch, body, commits, expected):
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k test_one")
     (tmp_path / "tests/e2e/vm").mkdir(parents=True)
     (tmp_path / "tests/e2e/vm/test_it.py").write_text(f"import pytest\ndef test_one(): pass\ndef test_two(): {body}")
     monkeypatch.setattr(testing, "RESOURCES_DIR", tmp_path)
     monkeypatch.setattr(testing, "full_steps", lambda *_: [PASSING])
     monkeypatch.setattr(testing, "group_tests", lambda _: {"vm": ["tests/e2e/vm"]})
-    monkeypatch.setattr(testing, "read_label", lambda _, labels=iter(commits): next(labels))  # noqa: B008
+    monkeypatch.setattr(testing, "read_label", lambda _, labels=iter(commits.split()): next(labels))  # noqa: B008
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     assert run_cli("test", "--release")[0] == expected
 
