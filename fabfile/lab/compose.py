@@ -201,7 +201,7 @@ def _router_service(image: str) -> dict[str, Any]:
         "hostname": ROUTER,
         "command": _script_command("cloud-router.sh", public, private, *_delay_command()),
         # Twice a node's weight, so that busy nodes add little delay. A much larger one would concentrate the weight of
-        # Docker's cgroup on the router's core, and starve the nodes on the other cores.
+        # a shared cgroup on the router's core, and starve the nodes on the other cores.
         "cpu_shares": 2048,
         "cap_add": ["NET_ADMIN"],
         "security_opt": ["seccomp=unconfined", "apparmor=unconfined", "label=disable"],

@@ -34,6 +34,7 @@ _STOP_TIMEOUT = 30.0  # seconds
 # Docker's default ranges may overlap a real network. These are reserved for testing (RFC 2544).
 _BRIDGE_OPTIONS = ("--bip", "198.18.0.1/24", "--default-address-pool", "base=198.18.128.0/17,size=24")
 # In Docker's usual group, all nodes together would get the CPU share of one process, and starve beside other work.
+# Under systemd, Docker has its own slice, which gets as much as all of the user's processes.
 _CGROUP_OPTIONS = ("--cgroup-parent", "/")
 
 # Debian trixie's docker-compose 2.26.1-4. Paths and checksums are from Debian's Packages index. Needs libc6 >= 2.34.

@@ -216,6 +216,7 @@ def test_add_worker_joins_a_host_and_adds_one_line(cluster: Lab) -> None:
     finally:
         cluster.inv_ok("host.remove", "w3", "--yes")
     assert cluster.inventory.read_text() == before
+    assert cluster.run("spare", "ls -d /etc/nexus /etc/consul.d /var/lib/consul", check=False) == ""
 
 
 @pytest.mark.parametrize("name", ["hello", "boxed"])

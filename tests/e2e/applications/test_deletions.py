@@ -94,9 +94,12 @@ def test_preview_job_deletes_only_its_preview_with_old_copies(notes: Repository,
         assert (f"{copy} on {host}" in output, "notes-pr-1" in lab.run(host, f"ls {VOLUMES}")) == (True, False)
 
 
-def test_secrets_stay_until_the_volumes_are_deleted(notes: Repository) -> None:
+def test_secrets_stay_until_the_volumes_are_deleted(notes: Repository, lab: Lab) -> None:
+    on_host = "grep -rqsF first-value /etc/nexus"
+    lab.run("w2", on_host)
     print(notes.inv_ok("app.remove", "notes", "--yes", "--accept-risk", "remove:notes_db,no-volume:notes_web"))
     assert "already has this value" in notes.inv_ok("secrets.set", "TOKEN", "--file", "one")
     notes.inv_ok("app.remove", "notes", "--volumes", "--yes")
     assert "no previous value" in notes.refusal("secrets.set", "TOKEN", "--previous")
     assert "TOKEN" in notes.refusal("plan")
+    lab.eventually("w2", f"! {on_host}")

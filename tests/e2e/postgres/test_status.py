@@ -111,7 +111,7 @@ def test_alerts_report_a_missing_standby_and_then_the_outage(database: Postgres)
     lab, inventory = database.lab, database.lab.inventory.read_text()
     standby, other = ("w1", "w2") if database.leader() == "w2" else ("w2", "w1")
     with http_receiver(OPERATOR) as posted:
-        inbox = Inbox(lab, posted, [])
+        inbox = Inbox(lab, posted, [], host="m2")
         alerts = {"webhook": {"url": f"{posted.address}/hook"}, "rules": {"service_short": "20s"}}
         try:
             lab.inventory.write_text(f"{inventory}alerts: {json.dumps(alerts)}\n")

@@ -126,7 +126,7 @@ def test_removing_the_key_is_a_data_risk_and_keeps_the_active_copy(site: Site) -
         lab.deploy_accepting_risks()
     assert uploads.acknowledged.keys() <= site.stored(active, *VOLUMES)
     lab.run(active, f"test ! -L {DIRECTORY}/media")
-    lab.eventually(standby, f"test ! -L {DIRECTORY}/media")
+    lab.eventually(standby, f"test ! -L {DIRECTORY}/media && test ! -e {DIRECTORY}/.standby/default")
     assert all(row["standby"] is None for row in json.loads(lab.inv("volume.list", "--json").stdout))
 
 

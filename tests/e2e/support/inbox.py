@@ -22,6 +22,7 @@ class Inbox:
     lab: Lab
     posted: ReceivedRequests
     mails: list[EmailMessage]
+    host: str = "lb1"  # on which to ask Consul; no test powers it off
 
     def matching(self, text: str) -> list[str]:
         """Return the titles of the webhook notifications that contain `text`."""
@@ -43,10 +44,10 @@ class Inbox:
     def reset_rate_limit(self) -> None:
         """Delete the times of earlier notifications, which would delay the next one by one to ten minutes."""
         token, path = self.lab.secrets()["management"], f"kv/{keys.ALERT_STATE}"
-        code, body = consul_request(self.lab, "lb1", token, ("GET", path, ""))
+        code, body = consul_request(self.lab, self.host, token, ("GET", path, ""))
         if code != 200:  # no quorum
             return
         [entry] = json.loads(body)
         state = json.loads(base64.b64decode(entry["Value"]))
         if state.pop("sent_at", None):
-            consul_request(self.lab, "lb1", token, ("PUT", f"{path}?cas={entry['ModifyIndex']}", json.dumps(state)))
+            consul_request(self.lab, self.host, token, ("PUT", f"{path}?cas={entry['ModifyIndex']}", json.dumps(state)))
