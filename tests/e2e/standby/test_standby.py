@@ -120,6 +120,8 @@ def test_copy_is_promoted_as_a_data_risk_and_the_returning_host_keeps_its_data(s
 
 def test_removing_the_key_is_a_data_risk_and_keeps_the_active_copy(site: Site) -> None:
     lab, (active, standby, _) = site.lab, site.hosts()
+    for name in [copy for volume in VOLUMES for copy in site.old_copies(standby, volume)]:  # they would keep its image
+        lab.inv_ok("volume.remove", name, "--host", standby, "--yes")
     site.configure(standby=False)
     assert lab.data_risks() == [f"standby-off:{name}" for name in VOLUMES]
     with uploading() as uploads:
