@@ -82,8 +82,8 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
             buffered = {"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}
             return [buffered, _CLOSE_AFTER_STREAM, {"handle": [last]}]
         # An older Caddy loses the body when a connection attempt fails, so giving up early would only fail the request.
-        patience = max(settings.dial_timeout, min(LAST_DIAL_TIMEOUT, route.timeout))
-        patient = {**last, "transport": {**last["transport"], "dial_timeout": duration(patience)}}
+        dial_timeout = max(settings.dial_timeout, min(LAST_DIAL_TIMEOUT, route.timeout))
+        patient = {**last, "transport": {**last["transport"], "dial_timeout": duration(dial_timeout)}}
         return [_CLOSE_AFTER_STREAM, {"match": [{"not": _WITHOUT_BODY}], "handle": [patient]}, {"handle": [last]}]
 
     writes = write_routes(route, settings, deliver)
