@@ -298,7 +298,7 @@ def _remove_lab_in_use(yes: bool) -> None:
 
 
 def _read_clean_commit() -> str:
-    """Return the checkout's commit. Raises NexusError if there is none, or if files have been edited."""
+    """Return the checkout's commit. Raises NexusError without one, or if files have been edited."""
     commit = read_label(RESOURCES_DIR)
     if not commit or commit.endswith("+"):
         raise NexusError("--release tests one commit, but the checkout differs from it", "commit your changes first")
