@@ -28,6 +28,8 @@ from tests.e2e.support.standby import (
 # It connects to the site and only waits, as the worker of a queue does.
 _WAIT = "while :; do /bin/busybox nc web 8080 -e /bin/busybox cat; /bin/busybox sleep 1; done"
 READER = {"image": DEMO_IMAGE, "command": ["/bin/busybox", "sh", "-c", _WAIT], "stop_timeout": "1s", "replicas": "all"}
+# Like a database that waits for its clients, it keeps writing after SIGTERM.
+_PERSISTENT_CLOCK = CLOCK | {"command": [*CLOCK["command"][:-1], f"trap '' TERM; {CLOCK['command'][-1]}"]}
 _LEASE = "nexus-standby-lease@default"
 
 
@@ -35,7 +37,7 @@ _LEASE = "nexus-standby-lease@default"
 def site(fresh_lab: Lab) -> Site:
     site = Site(fresh_lab)
     site.use_three_servers()
-    site.configure(clock=CLOCK, reader=READER)
+    site.configure(clock=_PERSISTENT_CLOCK, reader=READER)
     site.build_demo_image()
     fresh_lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=SECONDS)
     return site
