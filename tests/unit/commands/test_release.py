@@ -8,6 +8,7 @@ from fabfile.common.resources import RESOURCES_DIR
 from tests.commands import testing
 from tests.commands.release import PAGE, LabTest, group_tests, parse_tests
 from tests.support.markdown import DOCS_DIR
+from tests.unit.docs.test_links import missing_tests
 
 TEXT = PAGE.read_text()
 DELETION = re.compile(
@@ -57,8 +58,7 @@ def test_each_row_names_a_lab_test():
 
 
 def test_each_named_test_exists():
-    cited = re.findall(r"`(tests/[^`:]+)::(\w+)", TEXT)
-    assert [name for path, name in cited if f"\ndef {name}(" not in (RESOURCES_DIR / path).read_text()] == []
+    assert missing_tests(TEXT) == []
 
 
 def test_each_file_that_deletes_data_has_a_row():

@@ -44,7 +44,7 @@ def test_missing_paths_are_detected() -> None:
 
 def missing_tests(text: str) -> list[str]:
     """Return the references of the form `tests/PATH.py::NAME` whose file does not define that test."""
-    cited = re.findall(r"`(tests/[\w/]+\.py)::(\w+)`", text)
+    cited = re.findall(r"`(tests/[\w/]+\.py)::(\w+)", text)
     return [f"{path}::{name}" for path, name in cited if f"\ndef {name}(" not in (RESOURCES_DIR / path).read_text()]
 
 
